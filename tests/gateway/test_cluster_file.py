@@ -1,6 +1,7 @@
 """A running gateway follows its client.toml."""
 
 import contextlib
+import json
 import os
 import socket
 import threading
@@ -23,9 +24,9 @@ def quick_polls(monkeypatch):
 
 @pytest.fixture
 def write(tmp_path):
-    def write(address, tls="off", token="unused"):
+    def write(*addresses, tls="off", token="unused"):
         draft = tmp_path / "draft"
-        draft.write_text(f'addrs = ["{address}"]\ntls = "{tls}"\ntoken = "{token}"\n')
+        draft.write_text(f'addrs = {json.dumps(addresses)}\ntls = "{tls}"\ntoken = "{token}"\n')
         return draft.replace(tmp_path / "client.toml")
 
     return write
@@ -81,32 +82,86 @@ async def test_wrong_token_does_not_switch_the_addresses(cluster, start, write, 
         write(wrong)
         await soon(lambda: "configuration changed" in events)
         assert await api.using("wrong").code("inspect", key="a") == "auth"
-    assert file.in_use == ((address,), "off")
+    assert file.reload_broker("").addrs == (address,)
 
 
+@pytest.mark.process
 async def test_gateway_returns_to_the_addresses_that_worked_last(cluster, start, write, events):
     with dead_address() as first, dead_address() as wrong:
         file = following(write(first))
-        api = await start(cluster, file=file)
+        api = await start(cluster, file=file, check_s=3)
         write(cluster.nodes[0].spec.client)
         await soon(lambda: "configuration changed" in events)
-        file.reload_broker("")  # A connection has failed.
         await api.ok("inspect", key="a")
         write(wrong)
         await soon(lambda: events.count("configuration changed") == 2)
-        file.reload_broker("")
+        assert file.reload_broker("").addrs == (cluster.nodes[0].spec.client,)
         assert (await api.request("GET", "/readyz")).code == "ok"
 
 
-async def test_broker_gets_neither_the_files_token_nor_a_weaker_mode(start, write, events, tmp_path):
+async def test_broker_adds_a_moved_node_and_keeps_the_old_one_until_that_route_fails(start, write, events):
+    old, kept, new = (f"127.0.0.1:{port}" for port in (1, 2, 3))
+    file = following(write(old, kept))
+    await start(file=file)
+    write(new, kept)
+    await soon(lambda: events)
+    assert file.reload_broker("own") == ((new, kept, old), "own", "off")
+    assert file.routes() == [((old, kept), "off"), ((new, kept), "off")]
+    file.record_success(file.routes()[1])
+    assert file.reload_broker("own").addrs == (new, kept)
+
+
+@pytest.mark.process
+async def test_wrong_token_is_rejected_by_a_moved_node(cluster, start, write, events):
+    with dead_address() as old:
+        api = await start(cluster, file=following(write(old)), check_s=3)
+        write(cluster.nodes[0].spec.client, old)
+        await soon(lambda: "configuration changed" in events)
+        assert await api.using("wrong").code("inspect", key="a") == "auth"
+
+
+async def test_mode_that_has_worked_never_becomes_weaker(start, write, events, tmp_path):
     ca = str(certificates(tmp_path / "other")[0])
     file = following(write("127.0.0.1:1"))
     await start(file=file)
     for port, mode in enumerate([ca, "off", "insecure-skip-verify"], 2):
-        write(f"127.0.0.1:{port}", mode)
+        write(f"127.0.0.1:{port}", tls=mode)
         await soon(lambda: events)
         events.clear()
+        file.record_success(file.routes()[-1])
         assert file.reload_broker("") == ((f"127.0.0.1:{port}",), "", ca)
+
+
+@pytest.mark.process
+async def test_new_tls_mode_does_no_harm_before_the_nodes_have_it(
+    cluster, start, write, events, key, tmp_path
+):
+    address = cluster.nodes[0].spec.client
+    file = following(write(address))
+    api = await start(cluster, file=file)
+    write(address, tls=str(certificates(tmp_path / "other")[0]))
+    await soon(lambda: "configuration changed" in events)
+    assert file.reload_broker("") == ((address,), "", "off")
+    assert (await api.request("GET", "/readyz")).code == "ok"
+    await api.ok("acquire", key=key)
+
+
+@pytest.mark.process
+async def test_file_of_another_cluster_takes_no_caller_away_even_in_an_outage(cluster, start, write, events):
+    with DevCluster(1) as own:
+        own.wait_for(own.view, "the node")
+        (node,) = own.nodes
+        file = following(write(node.spec.client))
+        api = await start(own, file=file, check_s=5)
+        write(cluster.nodes[0].spec.client)
+        await soon(lambda: "configuration changed" in events)
+        stop_nodes([node])
+        await api.request("GET", "/readyz")
+        assert await api.code("inspect", key="a") == "unavailable"
+        assert file.reload_broker("").addrs == (node.spec.client,)
+        node.start()
+        own.wait_for(own.view, "the node")
+        await api.ok("inspect", key="a")
 
 
 @pytest.mark.parametrize("text", [None, "addrs = [", 'addrs = ["127.0.0.1:2"]\ntls = "client.toml"'])

@@ -1,7 +1,12 @@
 """Follow the file that names the cluster's addresses and TLS mode.
 
-As in a library, a change takes effect only after a connection has failed. If the new addresses then fail too, the
-gateway returns to those that worked last. A file that arrives before its hosts run therefore stops no gateway.
+Invariants:
+
+1. The gateway keeps the route that worked last, until the leader accepts a caller's client token over another.
+2. A route that may lead to another cluster is tried only after the working one has failed a check.
+3. A TLS mode that has worked is never replaced by a weaker one.
+
+So a file that arrives before its hosts run, or that belongs to another cluster, stops no gateway.
 """
 
 from __future__ import annotations
@@ -9,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import NamedTuple
 
 from ticketing.client import TicketError
 from ticketing.client.options import arguments, tls
@@ -20,28 +26,40 @@ from ticketing.server.log import Log
 POLL_S = 1.0
 
 
+class Route(NamedTuple):
+    """One way to reach the cluster."""
+
+    addrs: tuple[str, ...]
+    tls: str
+    """The client library's TLS mode."""
+
+    def shares_a_node_with(self, other: Route) -> bool:
+        """Return whether both surely lead to one cluster. Nodes move one at a time, so the next file usually does."""
+        return self.tls == other.tls and not set(self.addrs).isdisjoint(other.addrs)
+
+
 class ClusterFile:
     """Keeps the file's last usable settings in memory, without its client token. All brokers share it."""
 
     def __init__(self, first: Access, read: Callable[[], Access]) -> None:
         """`read` may block, and raises `ConfigError` for an unusable file."""
         self._read = read
-        self._latest = self.in_use = first.addrs, first.tls
-        """The addresses and the TLS mode for new brokers and probes."""
-        self.working_addrs = first.addrs
-        """The addresses of the last token check or probe that succeeded."""
+        self._latest = self._working = Route(first.addrs, first.tls)
 
-    def switch_from(self, addrs: tuple[str, ...], mode: str) -> None:
-        """Choose what to try after these settings have failed. The TLS mode never goes back."""
-        if (addrs, mode) == self._latest:
-            self.in_use = self.working_addrs, mode
-        else:
-            self.in_use = self._latest
+    def routes(self) -> list[Route]:
+        """Return the route that worked last, and then the file's if that is another."""
+        return list(dict.fromkeys([self._working, self._latest]))
+
+    def record_success(self, route: Route) -> None:
+        """Note that the leader has accepted a client token over this route."""
+        if route == self._latest:  # A slow check must not bring back a route that another has replaced.
+            self._working = route
 
     def reload_broker(self, token: str) -> Configured:
         """Return the settings for a broker whose connection has failed. It keeps its caller's client token."""
-        addrs, mode = self.in_use = self._latest  # One read, because any thread may call this.
-        return Configured(addrs, token, mode)
+        latest, working = self._latest, self._working  # One read, because any thread may call this.
+        added = latest.addrs if latest.shares_a_node_with(working) else ()
+        return Configured(tuple(dict.fromkeys([*added, *working.addrs])), token, working.tls)
 
     async def poll(self, log: Log) -> None:
         """Keep reading the file. A thread does that, so that a slow disk delays no holder."""
@@ -49,7 +67,7 @@ class ClusterFile:
         while True:
             await asyncio.sleep(POLL_S)
             try:
-                addrs, mode = await asyncio.to_thread(self._load)
+                route = await asyncio.to_thread(self._load)
             except (ConfigError, TicketError) as error:
                 if str(error) != reported:
                     reported = str(error)
@@ -57,16 +75,16 @@ class ClusterFile:
                     log("warning", "configuration unusable", message=message, reason=reported)
                 continue
             reported = ""
-            if (addrs, mode) != self._latest:
-                self._latest = addrs, mode
+            if route != self._latest:
+                self._latest = route
                 message = "The cluster's addresses or TLS mode have changed."
-                log("info", "configuration changed", message=message, addrs=",".join(addrs), tls=mode)
+                addrs = ",".join(route.addrs)
+                log("info", "configuration changed", message=message, addrs=addrs, tls=route.tls)
 
-    def _load(self) -> tuple[tuple[str, ...], str]:
+    def _load(self) -> Route:
         found = self._read()
         arguments.addresses(found.addrs)  # Raises if a broker would refuse them.
-        _, mode = self._latest
-        if found.tls != mode and may_switch_to(found.tls):
-            tls.context(found.tls, logging.getLogger(__name__))  # Raises if the CA file is unusable.
-            mode = found.tls
-        return found.addrs, mode
+        mode = found.tls if may_switch_to(found.tls) else self._working.tls
+        if mode not in (self._working.tls, self._latest.tls):
+            tls.context(mode, logging.getLogger(__name__))  # Raises if the CA file is unusable.
+        return Route(found.addrs, mode)

@@ -10,8 +10,9 @@ from ticketing.admin import names
 from ticketing.client import TicketError
 from ticketing.client.net.domain import DomainMatch, DomainTracker, dated_ahead
 from ticketing.client.options import tls
+from ticketing.gateway.cluster_file import Route
 from ticketing.gateway.settings import GatewaySettings
-from ticketing.gateway.token_check import ALLOW_AHEAD, silent_logger
+from ticketing.gateway.token_check import ALLOW_AHEAD, routes_of, silent_logger
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.handshake import parse_banner
 from ticketing.server.log import Log
@@ -27,6 +28,8 @@ class Readiness:
         self._log = log
         self._probe: asyncio.Task[bool] | None = None
         self._finished_s = 0.0
+        self._answered: Route | None = None
+        """Probed first, or a silent old address would delay every probe until a caller's token is checked."""
 
     async def is_ready(self) -> bool:
         """Return whether some node has a leader, or lost it only moments ago."""
@@ -35,27 +38,28 @@ class Readiness:
         return await asyncio.shield(self._probe)
 
     async def _check(self) -> bool:
-        settings = self._settings.current()
-        problems = await self._problems(settings)
-        if problems and (changed := settings.after_failure()):
-            problems = await self._problems(changed)
+        problems: list[str] = []
+        for route in sorted(routes_of(self._settings), key=lambda route: route != self._answered):
+            problems = await self._problems(route)
+            if not problems:
+                self._answered = route
+                break
         self._finished_s = time.monotonic()
         if problems:
             self._log("warning", "not ready", reason="; ".join(problems))
         return not problems
 
-    async def _problems(self, settings: GatewaySettings) -> list[str]:
+    async def _problems(self, route: Route) -> list[str]:
         """Return why each node is unusable, or an empty list as soon as one is usable."""
         try:
             # The CA file may have been renewed.
-            context = await asyncio.to_thread(tls.context, settings.cluster_tls, silent_logger())
+            context = await asyncio.to_thread(tls.context, route.tls, silent_logger())
         except TicketError as error:
             return [str(error)]
         async with asyncio.TaskGroup() as group:
-            probes = [group.create_task(self._problem(address, context)) for address in settings.addrs]
+            probes = [group.create_task(self._problem(address, context)) for address in route.addrs]
             for finished in asyncio.as_completed(probes):
                 if not await finished:
-                    settings.record_success()
                     for probe in probes:
                         probe.cancel()
                     return []

@@ -19,7 +19,7 @@ from ticketing.gateway.connections import Connections
 from ticketing.gateway.handler import Handler
 from ticketing.gateway.protocol import HttpProtocol
 from ticketing.gateway.settings import GatewaySettings
-from ticketing.gateway.token_check import new_broker
+from ticketing.gateway.token_check import new_broker, routes_of
 from ticketing.inputs.addresses import is_loopback
 from ticketing.protocol.fields import split_address
 from ticketing.server.log import Log
@@ -49,7 +49,8 @@ async def serve(settings: GatewaySettings, log: Log) -> AsyncIterator[str]:
             "pass --cert and --key, or listen on loopback",
             configuration=True,
         )
-    await new_broker(settings, "").aclose()  # Validates the settings without connecting.
+    # This validates the settings without connecting.
+    await new_broker(settings, routes_of(settings)[0], "").aclose()
     certificate = None if settings.identity is None else Certificate(settings.identity, log)
     brokers = Brokers(settings, log)
     server = web.Server(

@@ -73,22 +73,3 @@ class GatewaySettings(NamedTuple):
     """The client library's option of this name."""
     file: ClusterFile | None = None
     """Has the later values of `addrs` and `cluster_tls`."""
-
-    def current(self) -> GatewaySettings:
-        """Return these settings with the addresses and the TLS mode that are in use now."""
-        if self.file is None:
-            return self
-        addrs, mode = self.file.in_use
-        return self._replace(addrs=addrs, cluster_tls=mode)
-
-    def record_success(self) -> None:
-        """Remember that these addresses have reached the cluster."""
-        if self.file is not None:
-            self.file.working_addrs = self.addrs
-
-    def after_failure(self) -> GatewaySettings | None:
-        """Return other settings to try after these have reached no leader, or None if there are none."""
-        if self.file is not None:
-            self.file.switch_from(self.addrs, self.cluster_tls)
-        current = self.current()
-        return None if current == self else current

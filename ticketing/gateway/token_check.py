@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 from ticketing.client import TicketBroker, TicketError
 from ticketing.client.net.domain import dated_ahead
 from ticketing.client.net.reasons import DomainAhead
+from ticketing.gateway.cluster_file import Route
 from ticketing.gateway.problems import CHALLENGE, Problem, ProblemError
 from ticketing.gateway.settings import GatewaySettings
 from ticketing.server.log import Log
@@ -38,12 +39,17 @@ def silent_logger() -> logging.Logger:
     return logger
 
 
-def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
+def routes_of(settings: GatewaySettings) -> list[Route]:
+    """Return the ways to reach the cluster, in the order in which to try them."""
+    return [Route(settings.addrs, settings.cluster_tls)] if settings.file is None else settings.file.routes()
+
+
+def new_broker(settings: GatewaySettings, route: Route, token: str) -> TicketBroker:
     """Create a broker without connecting it."""
     return TicketBroker(
-        settings.addrs,
+        route.addrs,
         token=token,
-        tls=settings.cluster_tls,
+        tls=route.tls,
         name="gateway",
         logger=silent_logger(),
         allow_future_domain=settings.allow_future_domain,
@@ -52,23 +58,29 @@ def new_broker(settings: GatewaySettings, token: str) -> TicketBroker:
 
 async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
     """Return a new broker that the leader has accepted, or raise the problem `auth` or `unavailable`."""
-    settings = settings.current()
+    first, *others = routes_of(settings)
     try:
-        return await _connect(settings, token, log)
+        return await _connect(settings, first, token, log)
     except ProblemError as error:
-        if error.problem is Problem.UNAVAILABLE and (changed := settings.after_failure()):
-            return await _connect(changed, token, log)
+        if error.problem is not Problem.UNAVAILABLE or not others:
+            raise
+        (second,) = others
+        if second.shares_a_node_with(first):
+            return await _connect(settings, second, token, log)
+        # This route may lead to another cluster, whose rejection says nothing about the token.
+        with contextlib.suppress(ProblemError):
+            return await _connect(settings, second, token, log)
         raise
 
 
-async def _connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
+async def _connect(settings: GatewaySettings, route: Route, token: str, log: Log) -> TicketBroker:
     broker = None
     async with contextlib.AsyncExitStack() as cleanup:
         try:
-            broker = await cleanup.enter_async_context(new_broker(settings, token))
+            broker = await cleanup.enter_async_context(new_broker(settings, route, token))
             if await broker.wait_ready(settings.limits.check_s):
-                settings.record_success()
                 if settings.file is not None:
+                    settings.file.record_success(route)
                     # Not earlier, or one caller's wrong token would switch the addresses for everybody.
                     broker._follow(partial(settings.file.reload_broker, token))
                 cleanup.pop_all()
