@@ -13,12 +13,14 @@ from ticketing.admin.client import AdminAccess
 from ticketing.admin.errors import AdminError, NameNotResolvedError
 from ticketing.config.credentials.standing import GET_CURRENT_COPY
 from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.load import load_node
 from ticketing.deploy.kubernetes import CHART_VALUES
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.credentials import reload
 from ticketing.operate.credentials.removal import remove_name
 from ticketing.operate.diagnostics.token_standing import token_standing
 from ticketing.operate.remote import ssh
+from ticketing.server.state_dir import StateLock
 
 pytestmark = pytest.mark.slow
 
@@ -196,15 +198,48 @@ def test_force_says_what_it_revives(hosts):
     assert doctor(hosts) == ""
 
 
-@pytest.mark.parametrize("command", ["token add", "config set limits.keys 500", "token rotate"])
-def test_without_ssh_the_files_keep_a_lower_revision(make_hosts, command):
+@pytest.fixture
+def outdated_without_ssh(make_hosts):
     hosts = make_hosts("manual")
     other = miss(hosts, "token add --name team")
     for name in NODES:
         shutil.copytree(other / name, hosts.directories[name], dirs_exist_ok=True)
-    hosts.run(command, 9 if "rotate" in command else 0)
+    return hosts
+
+
+@pytest.mark.parametrize("command", ["token add", "config set limits.keys 500", "token rotate"])
+def test_without_ssh_a_command_warns(outdated_without_ssh, command):
+    outdated_without_ssh.run(command, 9 if "rotate" in command else 0)
+    assert BEHIND in outdated_without_ssh.output
+
+
+def test_files_that_a_pipeline_copies_outrank_a_node_that_is_down(outdated_without_ssh):
+    """The pipeline declares all its tokens in a fresh checkout, so it is behind at every run."""
+    hosts = outdated_without_ssh
+    hosts.run("token add --name shop")
+    for name in NODES[:2]:
+        shutil.copytree(hosts.root / name, hosts.directories[name], dirs_exist_ok=True)
+        hosts.load(name)
+    assert names(hosts.newest()) == {"shop"}
+
+
+def test_node_that_runs_from_an_outdated_copy_does_not_bring_old_tokens(outdated_without_ssh):
+    hosts = outdated_without_ssh
+    hosts.directories["node-3"] = hosts.root / "node-3"
+    StateLock(hosts.root / "node-3/state").release()  # It has run there, and is down.
+    del hosts.running["node-3"]
+    hosts.run("token add --name shop")
+    hosts.load("node-3")
+    assert names(hosts.newest()) == {"team"}
+
+
+def test_new_node_gets_a_lower_revision_without_ssh(outdated_without_ssh):
+    hosts = outdated_without_ssh
+    hosts.run("token add --name shop")
+    hosts.run(f"{REPLACE} --no-wait")
     assert BEHIND in hosts.output
-    assert ClusterDirectory(hosts.root).nodes()[0].settings.node.token_revision < hosts.newest().revision
+    (prepared,) = hosts.root.glob("replacements/*/node.toml")
+    assert load_node(prepared).settings.node.token_revision < hosts.newest().revision
 
 
 @pytest.mark.parametrize("has_history", [True, False])

@@ -104,6 +104,13 @@ def is_running(file: Path) -> bool:
     return running_pid(file.parent / (state if isinstance(state, str) else STATE_FOLDER)) is not None
 
 
+def has_run(file: Path) -> bool:
+    """Whether a node has ever run from the directory of `file`. A state directory elsewhere does not show that."""
+    from ticketing.server.state_dir import LOCK  # The lookup of a client-only install uses this module.
+
+    return os.access(file.parent / STATE_FOLDER / LOCK, os.F_OK)
+
+
 def _check_name(file: Path, node: str | None) -> Path:
     if node is not None and is_file(file):
         place = _node_table(file).get("place")

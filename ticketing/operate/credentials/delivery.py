@@ -17,7 +17,7 @@ from ticketing.advice.programs import KUBECTL, kubectl
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.credentials.standing import GET_CURRENT_COPY, Standing
 from ticketing.config.directory.cluster import ClusterDirectory, Removal
-from ticketing.config.directory.find import is_running
+from ticketing.config.directory.find import has_run, is_running, node_paths
 from ticketing.config.directory.journal import digest
 from ticketing.config.load import LoadedNode
 from ticketing.config.node_list import local_list
@@ -84,11 +84,12 @@ class Delivery:
         """Yield the nodes in the order in which to call `update`."""
         yield from nodes
 
-    def settle_revision(self, differing: Sequence[LoadedNode] = ()) -> Standing:  # noqa: ARG002
-        """Like `Survey.settle_revision`, after asking the nodes that have just reported other credentials.
+    def settle_revision(self) -> Standing:
+        """Like `Survey.settle_revision`. A Secret replaces the files of all pods at once, and so needs nothing."""
+        return Standing()
 
-        A Secret replaces the files of all pods at once, so Kubernetes needs nothing.
-        """
+    def standing_after_reload(self, differing: Sequence[LoadedNode]) -> Standing:  # noqa: ARG002
+        """Say which side is newer, after asking the nodes that have just reported other credentials."""
         return Standing()
 
     def forget_removals(self, finished: Sequence[Removal]) -> None:
@@ -267,11 +268,19 @@ class HostDelivery(Delivery):
                 self._inspected[node.name] = error
         return self._inspected[node.name]
 
-    def settle_revision(self, differing: Sequence[LoadedNode] = ()) -> Standing:
+    def settle_revision(self) -> Standing:
+        """Use the answers that the command already has."""
+        return self.survey.settle_revision()
+
+    def standing_after_reload(self, differing: Sequence[LoadedNode]) -> Standing:
         """These nodes have just answered, so no dead host is waited for."""
         for node in differing:
             self.survey.status(node)
-        return self.survey.settle_revision()
+        standing = self.survey.standing()
+        if self._inspected or (standing.behind and any(map(has_run, node_paths(self._cluster.root)))):
+            return self.settle_revision()
+        # Files that the operator copies must win. With a lower revision, a node that is down would outrank them.
+        return standing
 
     def update(self, node: LoadedNode) -> None:
         """Leave installing to `push`, which checks every host before it sends a bootstrap permit."""

@@ -170,7 +170,7 @@ def roll_out(
                 _try_disconnect(node, disconnect, reason, outcome)
         outcome.reloads.sort(key=lambda result: names.index(result.place))
         differing = {result.place for result in outcome.reloads if result.outcome == "elsewhere"}
-        outcome.standing = delivery.settle_revision([node for node in nodes if node.name in differing])
+        outcome.standing = delivery.standing_after_reload([node for node in nodes if node.name in differing])
         if policy is not Policy.EVERY_NODE or _verified(outcome, deadline_s):
             if cluster.token_changes.removals and _reached_every_node(nodes, outcome):
                 delivery.forget_removals(cluster.token_changes.removals)

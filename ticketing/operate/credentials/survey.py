@@ -2,8 +2,8 @@
 
 Invariants:
 
-1. Files that are known to be behind reach a host only with a lower token revision than the cluster's, unless the
-   operator forces the push.
+1. Files that are known to be behind get a lower token revision than the cluster's before a command sends or prepares
+   them, unless the operator forces the push.
 2. Being behind never refuses a command. Only the push history does that, host by host.
 3. No node is asked twice, and a silent one is asked only if the command needs its status anyway.
 """
