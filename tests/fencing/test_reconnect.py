@@ -99,6 +99,50 @@ def test_mysqlclient(own_process, url, name, reconnect):
     own_process.submit(sell_across_a_reconnect, url, name, reconnect).result(120)
 
 
+def sell_with_a_ping_before_each_query(url, name):
+    """Such a subclass is one way to survive `wait_timeout`."""
+
+    async def scenario():
+        async with till.fenced(FakeTicket()):
+            driver = await native(till)
+
+        class Pinging(type(driver)):
+            def query(self, *arguments, **options):
+                self.ping(True)
+                return super().query(*arguments, **options)
+
+        driver.__class__ = Pinging
+        async with till.fenced(FakeTicket()):
+            assert await native(till) is driver
+            await till.sell(1)
+        with pytest.raises(NoTransactionError):
+            async with till.fenced(FakeTicket(), idle_timeout=60):
+                await till.sell(2)
+                till.outside(f"KILL {driver.thread_id()}")
+                await till.sell(3)
+        async with till.fenced(FakeTicket()):
+            await till.sell(4)
+        assert till.sold() == [1, 4]
+        if "autocommit" in name:
+            assert driver.get_autocommit()
+            till.outside(f"KILL {driver.thread_id()}")
+            await till.sell(5)
+            assert till.sold() == [1, 4, 5]
+
+    till = Till(url, name, ON_MYSQL)
+    till.run(scenario)
+
+
+@pytest.mark.parametrize("name", ["pymysql", "pymysql-autocommit", "django", "sqlalchemy"])
+def test_pymysql_subclass_that_pings_before_each_query(url, name):
+    sell_with_a_ping_before_each_query(url, name)
+
+
+@pytest.mark.parametrize("name", [*MYSQLCLIENT, "sqlalchemy-mysqlclient"])
+def test_mysqlclient_subclass_that_pings_before_each_query(own_process, url, name):
+    own_process.submit(sell_with_a_ping_before_each_query, url, name).result(120)
+
+
 def close_after_a_lost_connection(url, name, pooled):
     async def scenario():
         driver, pool = till.connection, []
