@@ -6,6 +6,7 @@ matching, leader completeness, state machine safety) are checked by the harness 
 
 from __future__ import annotations
 
+from tests.sim.world import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.log import ENTRY_OVERHEAD, Log
@@ -68,7 +69,8 @@ def _check_configurations(replica: Replica) -> None:
         assert configurations.newest_index <= log.base_index
     assert configurations.at(log.base_index) is not None
     # One open change at most: the second is proposed once the first is committed (thesis 4.3).
-    assert sum(entry.index > replica.commit_index for entry in newest) <= 1, (newest, replica.commit_index)
+    if sum(entry.index > replica.commit_index for entry in newest) > 1:
+        raise Violation("one open change", f"{replica.me} has committed {replica.commit_index} of {newest}")
 
 
 def _check_role(raft: Raft) -> None:
@@ -128,7 +130,10 @@ class Witness:
         assert raft.commit_index >= self._commit, (raft.commit_index, self._commit)
         assert raft.applied_index >= self._applied, (raft.applied_index, self._applied)
         if raft.term == self._term:
-            assert self._vote is None or raft.vote == self._vote, (raft.term, raft.vote, self._vote)
+            if self._vote not in (None, raft.vote):
+                raise Violation(
+                    "one vote a term", f"{raft.me}: {self._vote}, then {raft.vote} in {raft.term}"
+                )
             if raft.role is Role.LEADER:
                 assert self._role in (Role.LEADER, Role.CANDIDATE), (
                     "a leader must have campaigned in its term"

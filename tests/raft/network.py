@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from tests.raft.driver import output_of
 from tests.raft.invariants import Witness
+from tests.sim.world import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import AppendReply, Message, decode, decode_change, encode
@@ -320,9 +321,8 @@ class Network:
         self._check_messages(process, output)
         if raft.role is Role.LEADER:
             known = self.leaders.get(raft.term)
-            assert known in (None, process.member), (
-                f"two leaders in term {raft.term}: {known}, {process.member}"
-            )
+            if known not in (None, process.member):
+                raise Violation("election safety", f"{known} and {process.member} lead term {raft.term}")
             if known is None:
                 self.leaders[raft.term] = process.member
                 self._check_leader_completeness(raft)
@@ -330,7 +330,8 @@ class Network:
             self._decide(process, entry)
         for identity in output.barriers:
             floor = self.barriers.pop((process.member, identity))
-            assert raft.applied_index >= floor, "a barrier passed without seeing an earlier commit"
+            if raft.applied_index < floor:
+                raise Violation("barriers see all earlier commits", f"{process.member} lacks entry {floor}")
             self.barriers_through += 1
         for identity in output.barriers_lost:
             del self.barriers[process.member, identity]
@@ -343,8 +344,8 @@ class Network:
         """Rollback detection relies on both of these rules."""
         term, log = process.raft.term, process.raft._replica.log
         acknowledged_in, index, entry_term = process.acknowledged
-        if acknowledged_in == term and index >= log.base_index:
-            assert log.contains(index, entry_term), f"{process.member} dropped acknowledged entry {index}"
+        if acknowledged_in == term and index >= log.base_index and not log.contains(index, entry_term):
+            raise Violation("acknowledged entries stay", f"{process.member} dropped entry {index}")
         for _, message in output.messages:
             assert message.term <= term, f"{process.member} sent {message} in term {term}"
             if type(message) is AppendReply and message.term == term and message.match >= log.base_index:
@@ -363,14 +364,15 @@ class Network:
             self.digests[index] = hash((self.digests[index - 1], *fact))
             if entry.kind == EntryKind.CONFIGURATION:
                 self.configurations[index] = decode_change(entry.data).configuration
-        else:
-            assert known[:3] == fact, f"{process.member} hands out {entry}, others {known}"
+        elif known[:3] != fact:
+            raise Violation("state machine safety", f"{process.member} hands out {entry}, others {known}")
         process.applied.append(entry)
         process.digest = hash((process.digest, *fact))
-        assert process.digest == self.digests[index], f"{process.member} missed something before {index}"
+        if process.digest != self.digests[index]:
+            raise Violation("state machine safety", f"{process.member} missed something before {index}")
         proposed = self.proposed_at.get((index, entry.term))
-        if proposed is not None:
-            assert process.true_time(entry.stamp_ns) >= proposed - 2, "a timestamp precedes its proposal"
+        if proposed is not None and process.true_time(entry.stamp_ns) < proposed - 2:
+            raise Violation("no timestamp before its proposal", f"{process.member}: {entry}")
 
     def _configuration_at(self, index: int) -> Configuration:
         return self.configurations[max(since for since in self.configurations if since <= index)]
@@ -378,8 +380,10 @@ class Network:
     def _check_leader_completeness(self, raft: Raft) -> None:
         log = raft._replica.log
         for index, (term, _, _, committed_in) in self.decided.items():
-            if committed_in < raft.term and index > log.base_index:
-                assert log.contains(index, term), f"{raft.me} leads term {raft.term} without entry {index}"
+            if committed_in < raft.term and index > log.base_index and not log.contains(index, term):
+                raise Violation(
+                    "leader completeness", f"{raft.me} leads term {raft.term} without entry {index}"
+                )
 
     def _check_log_matching(self, process: Process) -> None:
         log = process.raft._replica.log
@@ -391,5 +395,6 @@ class Network:
             process.seen[index] = entry
             fact = (entry.data, log.term_at(index - 1))
             known = self.entries.setdefault((index, entry.term), fact)
-            assert known == fact, f"two entries {index} of term {entry.term}"
+            if known != fact:
+                raise Violation("log matching", f"two entries {index} of term {entry.term}")
             index -= 1

@@ -26,4 +26,4 @@ def test_failing_schedule_shrinks_to_a_few_moves(monkeypatch):
     seed = next(seed for seed in QUICK if run_seed(seed).failure)
     *trace, failure = explain(seed).splitlines()
     assert len(trace) <= 5 < len(run_seed(seed).moves)
-    assert failure.startswith(f"seed {seed}: AssertionError")
+    assert failure.startswith((f"seed {seed}: AssertionError", f"seed {seed}: Violation"))

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from tests.sim import fitness, majority, verdict
 from tests.sim.scenario import Scenario
+from tests.sim.world import rule_of
 
 VARIANT = 1_000_000
 """Seeds that differ by a multiple of this share their nodes, clients and fault rates, but not their events."""
@@ -28,6 +29,8 @@ class Result(NamedTuple):
     seed: int
     failure: str
     """Empty if the run passed."""
+    rule: str
+    """The check that failed. Empty if the run passed or crashed."""
     events: int
     virtual_ns: int
     cpu_s: float
@@ -76,7 +79,7 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
     scenario = kind(seed % VARIANT, log=say if log or digest else None, messages=messages)
     if seed >= VARIANT:
         scenario.world.rng.seed(seed)
-    failure = ""
+    failure = rule = ""
     with _Unraisable() as unraisable:
         try:
             scenario.run()
@@ -84,6 +87,7 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
             raise
         except Exception as error:  # Any exception from a node fails the run.
             failure = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+            rule = rule_of(error)
             if log:
                 traceback.print_exc(file=sys.stdout)
     failure = failure or "; ".join(unraisable.found)
@@ -91,6 +95,7 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
     return Result(
         seed,
         failure,
+        rule,
         world.events,
         world.now,
         time.process_time() - began_s,

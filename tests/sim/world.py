@@ -30,6 +30,13 @@ class Violation(AssertionError):  # noqa: N818 - a finding, not a simulator erro
         """The invariant's name."""
 
 
+def rule_of(error: BaseException) -> str:
+    """Return the name of the check that raised this, or "" for a crash. All bare assertions share one name."""
+    if isinstance(error, Violation):
+        return error.rule
+    return "AssertionError" if isinstance(error, AssertionError) else ""
+
+
 class World:
     """The event queue and the random generator."""
 

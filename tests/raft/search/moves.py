@@ -9,6 +9,7 @@ from collections import deque
 
 from tests.raft.network import S, Snapshot
 from tests.raft.search.observed import ObservedNetwork, Reached
+from tests.sim.world import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import FUTILE_CAMPAIGNS, Role
 from ticketing.raft.membership import ChangeRefused, moving_to, with_learner, without_learner
@@ -194,8 +195,8 @@ class SteeredNetwork(ObservedNetwork):
         self.now += self.settings.heartbeat_ns + MS
         stall_ns = self.now - self._ticked.get(process, 0)
         raft.after_stall(stall_ns, process.now())
-        if stall_ns > self.settings.quorum_check_ns:
-            assert not raft.confirmed, "a leader counts as confirmed after a long stall"
+        if stall_ns > self.settings.quorum_check_ns and raft.confirmed:
+            raise Violation("no response before confirmation", f"{raft.me} is confirmed after a long stall")
         self._tick(process)
         self.reached[Reached.STALL] += stall_ns > self.settings.quorum_check_ns and raft.role is Role.LEADER
         self._exchange(process, peers, REPLICATION, limit)

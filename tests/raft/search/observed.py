@@ -4,6 +4,7 @@ from collections import Counter
 from enum import StrEnum
 
 from tests.raft.network import Network
+from tests.sim.world import Violation
 from ticketing.raft.election import Role
 from ticketing.raft.messages import PreVoteAnswer, PreVoteRequest, TimeoutNow, VoteAnswer
 from ticketing.raft.quorum import EVERYTHING
@@ -71,7 +72,8 @@ class ObservedNetwork(Network):
         voted = raft.configuration.is_voter(raft.me)
         awaited = raft.role is Role.PRE_CANDIDATE and message.prospective == raft.term + 1
         super()._step(process, sender, message)
-        assert (raft.last_term, raft.last_index) >= (term, index), f"a tail made the log of {raft.me} older"
+        if (raft.last_term, raft.last_index) < (term, index):
+            raise Violation("a tail makes no log older", f"{raft.me} had entry {index} of term {term}")
         if (raft.last_term, raft.last_index) != (term, index):
             kept = index < log.base_index or log.contains(index, term)
             reached[Reached.TAIL_APPENDS if kept else Reached.TAIL_TRUNCATES] += 1

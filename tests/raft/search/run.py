@@ -8,6 +8,7 @@ from tests.raft.search.adversary import Adversary
 from tests.raft.search.moves import SteeredNetwork
 from tests.raft.search.observed import Reached
 from tests.raft.search.progress import check_progress
+from tests.sim.world import rule_of
 
 QUICK = range(300)
 """The seeds of `make test`."""
@@ -18,6 +19,8 @@ class Result(NamedTuple):
     moves: list[tuple]
     reached: Counter
     failure: str = ""
+    rule: str = ""
+    """The check that failed. Empty if the schedule passed or crashed."""
     raised_at: tuple = ()
     """The file and line. A shorter schedule must fail there too."""
 
@@ -37,7 +40,7 @@ def run_seed(seed, moves=None, say=None):
     except Exception as error:  # Any exception from a member fails the schedule.
         frame = traceback.extract_tb(error.__traceback__)[-1]
         failure = f"{type(error).__name__}: {str(error) or frame.line}"
-        return Result(made, network.reached, failure, (frame.filename, frame.lineno))
+        return Result(made, network.reached, failure, rule_of(error), (frame.filename, frame.lineno))
     return Result(made, network.reached)
 
 

@@ -33,20 +33,18 @@ class Majorities:
         self._acks = answers
         self._promoted: dict[Raft, int] = {}
         """The index of each leader's last checked configuration."""
-        self._committed: dict[Raft, int] = {}
         self._commit_history: dict[Raft, deque[tuple[int, int]]] = {}
         """Each leader's recent commit indexes, with true times."""
 
     def not_leading(self, raft: Raft) -> None:
         """Call after an iteration of a non-leader."""
-        if self._committed.pop(raft, None) is not None:
-            self._commit_history.pop(raft, None)
+        self._commit_history.pop(raft, None)
 
-    def leading(self, process: Process, raft: Raft) -> None:
+    def leading(self, process: Process, raft: Raft, *, commit_before: int) -> None:
         """Call after an iteration that changed a leader's term, log or commit index."""
-        before = self._committed.get(raft, raft.commit_index)
-        self._committed[raft] = raft.commit_index
-        if raft.commit_index > before:
+        # In the iteration of its election, a member may also have committed entries as a follower.
+        as_leader = raft in self._commit_history or raft.own_term_committed
+        if as_leader and raft.commit_index > commit_before:
             self._check_commit(process, raft)
         self._check_promoted(process, raft)
 

@@ -8,33 +8,12 @@ import sys
 import time
 from concurrent.futures import FIRST_COMPLETED, wait
 
-from tests.sim import majority, verdict
-from tests.sim.fixed_seeds import FITNESS
 from tests.sim.mutants import seeds
-from tests.sim.mutants.catalog import MUTANTS, departures, fitness
-from tests.sim.mutants.catalog.majority import HAZARD_OF
-from tests.sim.mutants.catalog.verdict import MIX_OF
+from tests.sim.mutants.candidates import next_batch
+from tests.sim.mutants.catalog import BY_NAME, MUTANTS
 from tests.sim.mutants.mutant import ROOT, Mutant
-from tests.sim.mutants.profiles import PROFILES, fitting_seed
 from tests.sim.mutants.search import first_catch, workers
-
-BATCH = 8
-"""Seeds for each task. Loading a mutant costs about half a seed."""
-SEARCH_BATCH = 100
-"""The same for the Raft search, whose schedules are much shorter."""
-
-
-def _candidate(mutant: Mutant, entry: seeds.Recorded, number: int) -> int:
-    """Return a seed of the kind of run that can expose a mutant."""
-    if mutant in departures.MUTANTS:
-        return number
-    if mutant in HAZARD_OF:
-        return majority.seed_with(HAZARD_OF[mutant], number)
-    if mutant in fitness.MUTANTS:
-        return FITNESS.start + number
-    if mutant in MIX_OF:
-        return verdict.seed_with(MIX_OF[mutant], number)
-    return fitting_seed(PROFILES[mutant.name], number) if mutant.name in PROFILES else entry.candidate(number)
+from tests.sim.mutants.show import show
 
 
 def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
@@ -52,11 +31,7 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
         batches[mutant] += 1
         if batches[mutant] == 1 and entry.seed is not None:
             return mutant, [entry.seed]
-        batch = SEARCH_BATCH if mutant in departures.MUTANTS else BATCH
-        entry.searched += batch
-        return mutant, [
-            _candidate(mutant, entry, number) for number in range(entry.searched - batch, entry.searched)
-        ]
+        return mutant, next_batch(mutant, entry)
 
     with workers(jobs) as pool:
         while True:
@@ -84,7 +59,8 @@ def refresh(wanted: list[Mutant], minutes: float, jobs: int) -> bool:
                 seeds.save(recorded)
     for mutant, count in batches.items():
         outcome = f"SURVIVED {recorded[mutant.name].searched} seeds" if count else "NOT TRIED"
-        print(f"{mutant.name:36} {outcome}")
+        wanted_check = f' (only "{mutant.rule}" counts)' if mutant.strict else ""
+        print(f"{mutant.name:36} {outcome}{wanted_check}")
     if batches:
         names = " ".join(mutant.name for mutant in batches)
         print(f"{len(batches)} of {len(wanted)} not caught. To continue: python -m tests.sim.mutants {names}")
@@ -97,17 +73,28 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.mutants", description=__doc__)
     parser.add_argument("names", nargs="*", help="refresh only these mutants")
     parser.add_argument("--check", action="store_true", help="only check that the mutants match the source")
+    parser.add_argument(
+        "--show", action="store_true", help="show the named mutants being caught; record nothing"
+    )
+    parser.add_argument("--verbose", action="store_true", help="with --show: add the seed and the violation")
     parser.add_argument("--minutes", type=float, default=30.0, help="time limit for the whole command")
     parser.add_argument("--jobs", type=int, default=2, help="processes")
     arguments = parser.parse_args()
-    if unknown := set(arguments.names) - {mutant.name for mutant in MUTANTS}:
-        parser.error(f"unknown mutant: {', '.join(sorted(unknown))}")
+    if unknown := set(arguments.names) - BY_NAME.keys():
+        parser.error(
+            f"unknown mutant: {', '.join(sorted(unknown))}. tests/sim/mutants/seeds.json lists them all"
+        )
+    if arguments.show and not arguments.names:
+        parser.error("--show needs the name of a mutant, such as extension-not-counted")
     wanted = [mutant for mutant in MUTANTS if mutant.name in arguments.names] or MUTANTS
     outdated = [mutant for mutant in wanted if not mutant.matches(ROOT)]
     for mutant in outdated:
         print(f"{mutant.name} no longer matches {mutant.file}: update it in tests/sim/mutants/catalog")
     current = [mutant for mutant in wanted if mutant not in outdated]
-    caught = arguments.check or refresh(current, arguments.minutes, arguments.jobs)
+    if arguments.show:
+        caught = show(current, arguments.minutes, verbose=arguments.verbose)
+    else:
+        caught = arguments.check or refresh(current, arguments.minutes, arguments.jobs)
     return 0 if caught and not outdated else 1
 
 

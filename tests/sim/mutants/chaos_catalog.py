@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.sim.mutants.catalog import MUTANTS as SIMULATOR_MUTANTS
+from tests.sim.mutants.catalog import BY_NAME
 from tests.sim.mutants.mutant import Mutant
 
 SHARED = (
@@ -32,5 +32,4 @@ OWN = (
         "writes of one key went backwards",
     ),
 )
-BY_NAME = {mutant.name: mutant for mutant in SIMULATOR_MUTANTS}
 MUTANTS = (*(BY_NAME[name] for name in SHARED), *OWN)

@@ -4,6 +4,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[3]
+SIMULATOR = "tests.sim.run"
+RAFT_SEARCH = "tests.raft.search.run"
 
 
 class Mutant(NamedTuple):
@@ -16,9 +18,15 @@ class Mutant(NamedTuple):
     why: str
     """What the mutated code does wrong."""
     rule: str
-    """The invariant that is expected to catch it. For readers only."""
-    judge: str = "tests.sim.run"
-    """The module whose `run_seed` must catch it."""
+    """The check that is expected to catch it."""
+    judge: str = SIMULATOR
+    """The module whose `run_seed` must catch it. Its result has a `failure` and a `rule`."""
+    strict: bool = False
+    """Only `rule` catches it. Set this if the mutant breaks a guarantee or a Raft property."""
+
+    def is_caught_by(self, rule: str) -> bool:
+        """Return whether a failure of this check counts. A crash has no rule, and shows nothing about the checks."""
+        return rule == self.rule if self.strict else bool(rule)
 
     def matches(self, root: Path) -> bool:
         path = root / self.file

@@ -17,8 +17,6 @@ from typing import NamedTuple
 from tests.sim.campaign import init_worker
 from tests.sim.mutants.mutant import ROOT, Mutant
 
-CAUGHT_BY = ("Violation", "AssertionError")
-"""A simulator invariant or a product assertion. Any other crash does not show that the checks work."""
 RELOADED = re.compile(r"ticketing\b|tests\.(?!sim\.mutants\b)")
 """The modules that each mutant gets its own copy of. The simulator's checks import helpers from other suites."""
 SEED_CPU_S = 30
@@ -27,15 +25,10 @@ SEED_CPU_S = 30
 
 class Catch(NamedTuple):
     seed: int
+    rule: str
     failure: str
     unmutated_failure: str
     """Not empty if the seed also fails without the mutant, which is a bug in the product or the simulator."""
-
-    @property
-    def rule(self) -> str:
-        """The name of the violated invariant, or the type of the exception that the product raised."""
-        kind, _, rest = self.failure.partition(": ")
-        return rest.partition(": ")[0] if kind == "Violation" else kind
 
 
 def workers(count: int) -> ProcessPoolExecutor:
@@ -46,7 +39,7 @@ def workers(count: int) -> ProcessPoolExecutor:
 def first_catch(
     mutant: Mutant, seeds: Iterable[int], until_s: float = float("inf"), passing: Container[int] = ()
 ) -> Catch | None:
-    """Run seeds until one catches the mutant, or until the monotonic time `until_s`.
+    """Run seeds until one catches the mutant, or until the monotonic time `until_s`. Other failures are skipped.
 
     The catching seed runs again without the mutant, unless it is in `passing`. Call this only in a worker: it
     replaces the process's copy of the product.
@@ -55,25 +48,26 @@ def first_catch(
     for seed in seeds:
         if time.monotonic() > until_s:
             break
-        failure = _failure(run_seed, seed)
-        if failure.startswith(CAUGHT_BY):
-            return Catch(seed, failure, "" if seed in passing else _unmutated_failure(seed, mutant.judge))
+        result = _run(run_seed, seed)
+        if mutant.is_caught_by(result.rule):
+            unmutated_failure = "" if seed in passing else _unmutated_failure(seed, mutant.judge)
+            return Catch(seed, result.rule, result.failure, unmutated_failure)
     return None
 
 
 @functools.cache
 def _unmutated_failure(seed: int, judge: str) -> str:
-    return _failure(_load(None, judge), seed)
+    return _run(_load(None, judge), seed).failure
 
 
-def _failure(run_seed, seed: int) -> str:
+def _run(run_seed, seed: int):
     def abandon(*_signal):
         raise TimeoutError(f"the run took more than {SEED_CPU_S} s of CPU time")
 
     signal.signal(signal.SIGVTALRM, abandon)
     signal.setitimer(signal.ITIMER_VIRTUAL, SEED_CPU_S)
     try:
-        return run_seed(seed).failure
+        return run_seed(seed)
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
 

@@ -23,3 +23,4 @@ MUTANTS = (
     *verdict.MUTANTS,
     *fitness.MUTANTS,
 )
+BY_NAME = {mutant.name: mutant for mutant in MUTANTS}

@@ -10,6 +10,7 @@ MUTANTS = (
         "return abs(difference_ns) - error_ns <= self.delta_ns and",
         "the gate ignores the measurement error",
         "no grant while the clocks are unproven",
+        strict=True,
     ),
     Mutant(
         "open-gate-outlives-a-step",
@@ -18,6 +19,7 @@ MUTANTS = (
         "",
         "the cached gate stays open after a wall-clock step",
         "no grant while the clocks are unproven",
+        strict=True,
     ),
     Mutant(
         "old-sample-counts",
@@ -26,6 +28,7 @@ MUTANTS = (
         "SAMPLE_VALID_NS = 300 * SECOND",
         "an expired clock sample still counts",
         "no grant while the clocks are unproven",
+        strict=True,
     ),
     Mutant(
         "minority-opens-the-gate",
@@ -34,6 +37,7 @@ MUTANTS = (
         "missing = majority(len(voters)) - 1",
         "one clock fewer than a majority opens the gate",
         "no grant while the clocks are unproven",
+        strict=True,
     ),
     Mutant(
         "rates-not-compared",
@@ -42,6 +46,7 @@ MUTANTS = (
         "\n",
         "the gate stays open although clock rates provably differ",
         "no grant while the clocks are unproven",
+        strict=True,
     ),
     Mutant(
         "own-rate-never-wrong",
@@ -50,5 +55,6 @@ MUTANTS = (
         "return False",
         "a leader expires leases although its clock rate is provably wrong",
         "no expiry by a wrong clock",
+        strict=True,
     ),
 )

@@ -1,10 +1,10 @@
 """Mutants of the departures from the thesis, in the order of design/raft.md. The Raft search must catch them."""
 
-from tests.sim.mutants.mutant import Mutant
+from tests.sim.mutants.mutant import RAFT_SEARCH, Mutant
 
 
-def _mutant(name, module, *rest):
-    return Mutant(name, f"ticketing/raft/{module}.py", *rest, judge="tests.raft.search.run")
+def _mutant(name, module, *rest, strict=False):
+    return Mutant(name, f"ticketing/raft/{module}.py", *rest, judge=RAFT_SEARCH, strict=strict)
 
 
 MUTANTS = (
@@ -14,7 +14,8 @@ MUTANTS = (
         "vote=saved.vote",
         "vote=None",
         "a resumed member can vote twice in a term",
-        "one vote per term",
+        "one vote a term",
+        strict=True,
     ),
     _mutant(
         "blank-process-gets-no-snapshot",
@@ -88,6 +89,7 @@ MUTANTS = (
         "log.last_term",
         "a tail removes entries that a later leader counts on",
         "acknowledged entries stay",
+        strict=True,
     ),
     _mutant(
         "tail-ignores-the-last-term",
@@ -96,6 +98,7 @@ MUTANTS = (
         "self.followed_term",
         "an older tail replaces a newer one",
         "a tail makes no log older",
+        strict=True,
     ),
     _mutant(
         "tail-wins-by-length",
@@ -104,6 +107,7 @@ MUTANTS = (
         "if previous + len(entries) > log.last_index or",
         "a longer tail truncates whatever its term",
         "acknowledged entries stay",
+        strict=True,
     ),
     _mutant(
         "followed-term-lost-on-resume",
@@ -112,6 +116,7 @@ MUTANTS = (
         "self.followed_term = 0\n",
         "a resumed member forgets which leader it has acknowledged",
         "acknowledged entries stay",
+        strict=True,
     ),
     _mutant(
         "tail-follows-any-entry",
@@ -120,6 +125,7 @@ MUTANTS = (
         "previous > log.last_index",
         "the asker skips the consistency check",
         "log matching",
+        strict=True,
     ),
     _mutant(
         "tail-claims-a-match",
@@ -128,6 +134,7 @@ MUTANTS = (
         "index = common",
         "the sender labels its own entry with the asker's term",
         "log matching",
+        strict=True,
     ),
     _mutant(
         "tail-ignores-divergence",
@@ -136,6 +143,7 @@ MUTANTS = (
         "if index < log.base_index or index > log.last_index:",
         "the sender continues a log that differs from its own",
         "log matching",
+        strict=True,
     ),
     _mutant(
         "tail-commits-everything",
@@ -144,6 +152,7 @@ MUTANTS = (
         "log.last_index)",
         "shared entries count as committed",
         "leader completeness",
+        strict=True,
     ),
     _mutant(
         "tail-commits-nothing",
@@ -152,6 +161,7 @@ MUTANTS = (
         "0)",
         "two shared configurations stay uncommitted",
         "one open change",
+        strict=True,
     ),
     _mutant(
         "removed-leader-stays",
@@ -168,6 +178,7 @@ MUTANTS = (
         "barrier_id, self.replication.round, index)",
         "a round from before the request confirms leadership",
         "barriers see all earlier commits",
+        strict=True,
     ),
     _mutant(
         "late-response-is-a-rollback",
@@ -199,7 +210,8 @@ MUTANTS = (
         "stall_ns > settings.election_timeout_min_ns:",
         "stall_ns < 0:",
         "a leader discounts a stall in which another was elected",
-        "confirmation after a stall",
+        "no response before confirmation",
+        strict=True,
     ),
     _mutant(
         "age-ignores-clock-rates",
@@ -207,7 +219,8 @@ MUTANTS = (
         "entry.age_us * RATE_PER_MILLE",
         "entry.age_us * 1000",
         "an age from a faster clock is taken at face value",
-        "no timestamp precedes its proposal",
+        "no timestamp before its proposal",
+        strict=True,
     ),
     _mutant(
         "impossible-entry-is-stored",

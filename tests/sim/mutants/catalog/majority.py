@@ -14,6 +14,7 @@ HAZARD_OF = {
         "1",
         "an emptied directory passes for its predecessor",
         "an emptied directory is a new one",
+        strict=True,
     ): "lost_disk",
     Mutant(
         "lease-on-one-disk",
@@ -22,6 +23,7 @@ HAZARD_OF = {
         "ack.lease_s for ack in acks)[-1]",
         "a longer lease needs only one disk",
         "a majority covers every lease",
+        strict=True,
     ): "longer_lease",
     Mutant(
         "mark-on-one-disk",
@@ -30,6 +32,7 @@ HAZARD_OF = {
         "ack.mark for ack in acks)[-1]",
         "a higher mark needs only one disk",
         "a majority covers every fencing token",
+        strict=True,
     ): "raised_tokens",
     Mutant(
         "limits-never-fall",
@@ -38,6 +41,7 @@ HAZARD_OF = {
         "self.lease_s",
         "a reopened cover does not limit the leases",
         "a majority covers every lease",
+        strict=True,
     ): "roster_change",
     Mutant(
         "cover-forgets-quarantine",
@@ -46,6 +50,7 @@ HAZARD_OF = {
         "self._journal._longest_s",
         "a cover leaves out the leases of the previous domain",
         "quarantine outlasts old leases",
+        strict=True,
     ): "during_quarantine",
     Mutant(
         "change-while-open",
@@ -54,6 +59,7 @@ HAZARD_OF = {
         "allowed = True or",
         "the voters change while the old roster can recover",
         "only the voters can recover",
+        strict=True,
     ): "roster_change",
     Mutant(
         "closed-on-one-disk",
@@ -61,7 +67,8 @@ HAZARD_OF = {
         "sum(ack.synced for ack in acks) >= majority",
         "any(ack.synced for ack in acks)",
         "a node without covers joins once one disk has the closed cover",
-        "only the voters can recover",
+        "a majority covers every lease",
+        strict=True,
     ): "opt_out",
     Mutant(
         "silence-ignores-leases",
@@ -70,6 +77,7 @@ HAZARD_OF = {
         "SILENCE_MIN_NS",
         "a majority recovers before long leases have expired",
         "quarantine outlasts old leases",
+        strict=True,
     ): "longer_lease",
     Mutant(
         "offer-never-lapses",
@@ -78,6 +86,7 @@ HAZARD_OF = {
         "False",
         "a node records although it has followed a leader since its offer",
         "quarantine outlasts old leases",
+        strict=True,
     ): "late_proposal",
     Mutant(
         "absent-nodes-lose-their-directories",
@@ -118,6 +127,7 @@ HAZARD_OF = {
         "if False:",
         "the old roster can recover beside an operator's domain",
         "only the voters can recover",
+        strict=True,
     ): "form",
     Mutant(
         "outsider-keeps-old-handshakes",

@@ -1,6 +1,6 @@
 """Mutants of the consensus core."""
 
-from tests.sim.mutants.mutant import Mutant
+from tests.sim.mutants.mutant import RAFT_SEARCH, Mutant
 
 MUTANTS = (
     Mutant(
@@ -9,7 +9,8 @@ MUTANTS = (
         "replica.vote == sender or (replica.vote is None and self.leader is None)",
         "self.leader is None",
         "a member votes for every candidate of a term",
-        "one vote per term",
+        "one vote a term",
+        strict=True,
     ),
     Mutant(
         "vote-for-shorter-log",
@@ -18,6 +19,7 @@ MUTANTS = (
         "return last_term < mine",
         "log lengths are not compared when the last terms are equal",
         "leader completeness",
+        strict=True,
     ),
     Mutant(
         "minority-elects",
@@ -26,6 +28,7 @@ MUTANTS = (
         "needed = majority(len(voters)) - 1",
         "half of the voters, rounded down, elect a leader",
         "election safety",
+        strict=True,
     ),
     Mutant(
         "old-leader-followed",
@@ -33,7 +36,7 @@ MUTANTS = (
         "is AppendEntries and message.term >= replica.term:",
         "is AppendEntries:",
         "a follower accepts entries from a deposed leader",
-        "log matching",
+        "assertion in the product",
     ),
     Mutant(
         "pre-vote-ignores-lease",
@@ -49,7 +52,8 @@ MUTANTS = (
         "return sorted(values)[(len(values) - 1) >> 1]",
         "return sorted(values)[(len(values) + 1) >> 1 if len(values) > 1 else 0]",
         "one voter fewer than a majority counts as a quorum",
-        "state machine safety",
+        "a majority has what is committed",
+        strict=True,
     ),
     Mutant(
         "sent-is-acknowledged",
@@ -57,7 +61,8 @@ MUTANTS = (
         "            progress.next = last + 1\n",
         "            progress.next, progress.match = last + 1, last\n",
         "the leader counts sent entries as replicated",
-        "state machine safety",
+        "what was acknowledged is stored",
+        strict=True,
     ),
     Mutant(
         "delayed-is-acknowledged",
@@ -65,7 +70,8 @@ MUTANTS = (
         "progress.delayed_through = log.last_index\n",
         "progress.acknowledge(log.last_index, self.round)\n",
         "the leader counts entries that wait for a batch as replicated",
-        "a majority has what is committed",
+        "what was acknowledged is stored",
+        strict=True,
     ),
     Mutant(
         "batched-voters-not-counted",
@@ -74,6 +80,7 @@ MUTANTS = (
         "[EVERYTHING if p.batched else p.match for p in self._voters]",
         "a batched voter counts as having every entry",
         "a majority has what is committed",
+        strict=True,
     ),
     Mutant(
         "acknowledged-before-appended",
@@ -81,7 +88,8 @@ MUTANTS = (
         "if entries:\n            self._store(previous, entries, now_ns)",
         "if entries:\n            self._store(previous, entries[:-1], now_ns)",
         "a follower acknowledges the last entry of an append without keeping it",
-        "log matching",
+        "a majority has what is committed",
+        strict=True,
     ),
     Mutant(
         "previous-entry-not-compared",
@@ -90,6 +98,8 @@ MUTANTS = (
         "elif previous > log.last_index:",
         "a follower skips the consistency check",
         "log matching",
+        judge=RAFT_SEARCH,
+        strict=True,
     ),
     Mutant(
         "conflict-kept",
@@ -97,7 +107,8 @@ MUTANTS = (
         "if log.term_at(index) != entry.term:",
         "if log.term_at(index) > entry.term:",
         "an entry that conflicts with the leader's stays",
-        "log matching",
+        "state machine safety",
+        strict=True,
     ),
     Mutant(
         "earlier-term-committed-by-counting",
@@ -105,7 +116,8 @@ MUTANTS = (
         "if index <= replica.commit_index or index < self.term_start_index:",
         "if index <= replica.commit_index:",
         "an entry of an earlier term is committed because a majority has it (figure 8)",
-        "leader completeness",
+        "commit only in the current term",
+        strict=True,
     ),
     Mutant(
         "joint-needs-new-majority-only",
@@ -113,7 +125,9 @@ MUTANTS = (
         "        return min(index, reached(outgoing))\n",
         "        return index\n",
         "a joint configuration decides without a majority of the old voters",
-        "a majority has what is committed",
+        "leader completeness",
+        judge=RAFT_SEARCH,
+        strict=True,
     ),
     Mutant(
         "learner-counts",
@@ -122,7 +136,9 @@ MUTANTS = (
         "        counted = (configuration.learners + configuration.voters)[: len(configuration.voters)]\n"
         "        self._voters = [self.members[member] for member in counted]\n",
         "a learner counts in place of a voter",
-        "a majority has what is committed",
+        "leader completeness",
+        judge=RAFT_SEARCH,
+        strict=True,
     ),
     Mutant(
         "removed-voter-stays",
@@ -139,7 +155,8 @@ MUTANTS = (
         "        if configurations.newest_index > replica.commit_index:\n            return\n        newest",
         "        newest",
         "the final configuration follows before the joint one is committed",
-        "member",
+        "one open change",
+        strict=True,
     ),
     Mutant(
         "stamp-before-grant",
@@ -147,7 +164,8 @@ MUTANTS = (
         "stamp = now_ns - entry.age_us * RATE_PER_MILLE",
         "stamp = now_ns - entry.age_us * 1010",
         "a follower overestimates the age of a resent entry",
-        "no timestamp precedes its proposal",
+        "no timestamp before its proposal",
+        strict=True,
     ),
     Mutant(
         "stale-acknowledgements-counted",
@@ -155,7 +173,8 @@ MUTANTS = (
         "is AppendReply and message.term == replica.term:",
         "is AppendReply and message.term <= replica.term:",
         "acknowledgements from an earlier term count in this one",
-        "state machine safety",
+        "counted rounds were acknowledged",
+        strict=True,
     ),
     Mutant(
         "commit-past-what-was-checked",
@@ -164,6 +183,7 @@ MUTANTS = (
         "commit = min(log.last_index, message.commit)",
         "a follower commits entries that it has not matched with the leader",
         "state machine safety",
+        strict=True,
     ),
     Mutant(
         "snapshot-keeps-conflicts",
@@ -172,6 +192,7 @@ MUTANTS = (
         "if base.index <= self.log.last_index:",
         "after a snapshot the rest of the log stays even where it conflicts",
         "log matching",
+        strict=True,
     ),
     Mutant(
         "truncated-configuration-in-force",
@@ -187,7 +208,8 @@ MUTANTS = (
         ".require_confirmation()",
         ".confirm_round += 0",
         "a stalled leader replies before a majority has confirmed it",
-        "confirmation after a stall",
+        "no response before confirmation",
+        strict=True,
     ),
     Mutant(
         "barrier-without-round",
@@ -195,7 +217,8 @@ MUTANTS = (
         "barrier_id, self.replication.round + 1, index)",
         "barrier_id, 0, index)",
         "a barrier passes without confirming leadership",
-        "N while held",
+        "no barrier without a majority",
+        strict=True,
     ),
     Mutant(
         "less-log-kept",
