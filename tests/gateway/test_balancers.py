@@ -8,6 +8,7 @@ from tests.gateway.balancers import FILES, SAMPLES, Site
 from tests.gateway.hosts import Callers
 from tests.gateway.scripted import scripted_gateways
 from tests.gateway.support import gateway_process, queued
+from tests.support.certificates import make_authority
 from ticketing.gateway.settings import GatewayLimits
 from ticketing.protocol.fields import WAIT_MAX
 from ticketing.server.net.tls import server_context
@@ -101,3 +102,24 @@ async def test_certificate_for_another_name_gets_no_request(site, script, name):
         async with api.raw(api.encode(key="a")) as (reader, _):
             assert (await reader.readline()).split()[1] in (b"502", b"503")
     assert not script.requests
+
+
+async def test_haproxy_asks_for_the_name_of_the_gateways_whatever_the_caller_asks_for(site):
+    """HAProxy verifies the name that it sends as SNI. From 3.3 on, that is the caller's `Host` by default."""
+    names, context = set(), server_context(*site.identity)
+    context.sni_callback = lambda _connection, name, _context: names.add(name)
+    async with scripted_gateways(context) as script:
+        with site.balancer("HAProxy", script.addresses) as api:
+            reply = await api.request("POST", "/v1/acquire", {"Host": "locks.example:8225"}, json={})
+    assert reply.code == "ok"
+    assert names - {None} == {"gateway.example"}  # Health checks send no name.
+
+
+@each_balancer
+async def test_certificate_with_two_intermediates_is_accepted(site, tmp_path, name):
+    root = make_authority(tmp_path / "root")
+    issuer = make_authority(tmp_path / "issuing", make_authority(tmp_path / "policy", root))
+    files = issuer.issue("gateway", "gateway.example")
+    async with scripted_gateways(server_context(files.certificate, files.key)) as script:
+        with site.balancer(name, script.addresses, [(" ca.pem", f" {root.ca}")]) as api:
+            await api.ok("acquire", key="a")
