@@ -164,6 +164,25 @@ async def test_file_of_another_cluster_takes_no_caller_away_even_in_an_outage(cl
         await api.ok("inspect", key="a")
 
 
+@pytest.mark.process
+async def test_other_cluster_that_accepts_a_caller_takes_over_in_an_outage(cluster, start, write, events):
+    """The HTTP guide warns of this."""
+    with DevCluster(1) as own:
+        own.wait_for(own.view, "the node")
+        file = following(write(own.nodes[0].spec.client))
+        api = await start(own, file=file, check_s=5, recheck_s=0.1)
+        grant = await api.ok("acquire", key="a", lease=200)
+        write(cluster.nodes[0].spec.client)
+        await soon(lambda: "configuration changed" in events)
+        await api.ok("extend", **grant)
+
+        stop_nodes(own.nodes)
+        await api.using(cluster.cluster.client_token).ok("inspect", key="a")
+        own.nodes[0].start()
+        own.wait_for(own.view, "the node")
+        await eventually(lambda: api.code("extend", **grant), "auth")
+
+
 @pytest.mark.parametrize("text", [None, "addrs = [", 'addrs = ["127.0.0.1:2"]\ntls = "client.toml"'])
 async def test_unusable_file_changes_nothing_until_it_is_corrected(start, write, events, text):
     path = write("127.0.0.1:1")
