@@ -1,16 +1,25 @@
 """`ticketing acquire`."""
 
+from ticketing.advice import cmd
 from ticketing.cli.completers import complete_key
 from ticketing.cli.locking.acquire import execute
 from ticketing.cli.options import example, lock_command
 
-_HELP = """Acquire a lock and print its fencing token.
+_HELP = f"""Acquire a lock and print its fencing token.
 
 The lock stays held until you release it or its lease expires.
+
+To hold it across the steps of a pipeline, add --extend and --max-time. The command prints the token and returns, and a
+background process extends the lease until the lock is released or lost, or --max-time is over. Pass the token to the
+later steps. Start each with {cmd.EXTEND("KEY", "TOKEN")!s}, which exits with 10 if the lock has been lost. End with
+{cmd.RELEASE("KEY", "TOKEN")!s}, also after a failed step.
 
 With `-- CMD`, run CMD under the lock and release it afterwards. CMD is stopped before the lease expires, so a longer
 job needs --extend or `ticketing run`.
 """
-_EXAMPLE = example("ticketing acquire stock/42 --wait 5 --lease 30")
+_EXAMPLE = example(
+    "ticketing acquire stock/42 --wait 5 --lease 30",
+    "Across steps: token=$(ticketing acquire staging --wait 1h --extend --max-time 2h)",
+)
 
 app = lock_command("acquire", complete_key, execute, help=_HELP, epilog=_EXAMPLE)
