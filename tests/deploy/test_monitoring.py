@@ -11,6 +11,7 @@ import urllib.request
 import pytest
 import yaml
 
+from tests.deploy.dashboard import colour, legend, read_panels
 from tests.deploy.generate import deploy, init
 from tests.support.cluster import free_client_port
 from tests.support.needs import missing
@@ -212,16 +213,37 @@ class Prometheus:
         self.address = f"127.0.0.1:{free_client_port(1)}"
         self.rules = read_rules(out)
         dashboard = json.loads((out / "grafana-dashboard.json").read_text())
-        self.queries = {
-            (p["id"], t["refId"]): t["expr"] for p in dashboard["panels"] for t in p.get("targets", [])
-        }
+        self.panels = read_panels(out)
+        self.queries = {(p["id"], t["refId"]): t["expr"] for p in self.panels.values() for t in p["targets"]}
         self.queries |= {note["name"]: note["expr"] for note in dashboard["annotations"]["list"]}
 
-    def query(self, expression):
+    def samples(self, expression):
         expression = expression.replace("$job", "ticketing").replace("$__rate_interval", "1m")
         url = f"http://{self.address}/api/v1/query?query={urllib.parse.quote(expression)}"
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
-            return [float(sample["value"][1]) for sample in json.load(response)["data"]["result"]]
+            return [
+                (each["metric"], float(each["value"][1])) for each in json.load(response)["data"]["result"]
+            ]
+
+    def query(self, expression):
+        return [value for _, value in self.samples(expression)]
+
+    def shown(self, title):
+        """Return a panel's present values, by the names in its legend."""
+        (panel,) = (panel for panel in self.panels.values() if panel["title"] == title)
+        return {
+            legend(target, labels): value
+            for target in panel["targets"]
+            for labels, value in self.samples(target["expr"])
+        }
+
+    def tile_colours(self):
+        tiles = [panel for panel in self.panels.values() if panel["type"] == "stat"]
+        return {
+            colour(tile, value)
+            for tile in tiles
+            for value in self.query(tile["targets"][0]["expr"]) or [None]
+        }
 
     async def evaluate_when(self, condition):
         """Wait for `condition`, then return the rules that match and the result of every dashboard query."""
@@ -268,6 +290,13 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     assert (alerts, [panels[tile] for tile in tiles]) == (set(), [[1], [1], [3]])
     assert panels[32, "B"] == [min(20_000, (await leader.status())["process"]["client_connections_max"])]
     assert panels[39, "A"] == [0] * 5  # The use of each limit.
+    assert prometheus.tile_colours() == {"green"}
+    names = {"node-1", "node-2", "node-3"}
+    assert prometheus.shown("Leader") == {name: name == leader.place for name in names}
+    assert set(prometheus.shown("Process CPU")) == names | {f"{name} loop" for name in names}
+    pairs = {f"{one} > {other}" for one in names for other in names - {one}}
+    assert set(prometheus.shown("Wall clock difference")) == pairs
+    assert set(prometheus.shown("Response time")) == names - {leader.place} | {f"{leader.place} (leader)"}
     used = re.findall(r"ticketing_\w+", " ".join([*prometheus.rules.values(), *prometheus.queries.values()]))
     absent = {name for name in used if not prometheus.query(name)}
     # This cluster has no learner, no rollout and no chrony check.
@@ -293,9 +322,14 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
         await standby
         await (await waiter).release()
 
-    cluster.others(leader)[0].kill()
+    victim = cluster.others(leader)[0]
+    victim.kill()
     alerts, panels = await prometheus.evaluate_when("sum(up) == 2 and max(ticketing_redundancy) == 0")
     assert (alerts, [panels[tile] for tile in tiles]) == ({"NodeDown", "NoRedundancy"}, [[1], [0], [2]])
+    assert prometheus.shown("Nodes down") == {victim.place: 1}
+    await prometheus.evaluate_when(f'absent(ticketing_member_heard_seconds{{place="{victim.place}"}})')
+    assert prometheus.shown("Time since last message")[victim.place] > 9
+    assert prometheus.shown("Missing links") == dict.fromkeys(names - {victim.place}, 1)
 
     await leader.admin_request("POST", "/v1/stop-notice", {"in_s": 600})
     alerts, _ = await prometheus.evaluate_when("ticketing_stop_notice_seconds < 600")
@@ -305,6 +339,7 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     firing = 'ALERTS{alertname="TicketingNotServing", alertstate="firing"} and on () sum(up) == 0'
     alerts, panels = await prometheus.evaluate_when(firing)
     assert (alerts, [panels[tile] for tile in tiles]) == ({"NodeDown", "NotServing"}, [[0], [], [0]])
+    assert prometheus.tile_colours() == {"red", "text"}
 
 
 async def throttle(node):
