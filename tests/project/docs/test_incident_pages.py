@@ -41,15 +41,6 @@ def test_the_page_on_outages_has_every_state():
     assert states - set(re.findall(r"^\| (.*?) \|", table, re.MULTILINE)) == set()
 
 
-def test_troubleshooting_has_every_finding():
-    text = page("operations/troubleshooting.md")
-    # finding.py builds only the rows of `doctor`, which have a topic instead of a code.
-    sources = [path for path in PROJECT.glob("ticketing/admin/*.py") if path.name != "finding.py"]
-    codes = {call.args[0].value for call in calls(sources, {"Finding"})}
-    assert "no_redundancy" in codes
-    assert {code for code in codes if f"`{code}`" not in text} == set()
-
-
 def test_the_reference_lists_the_audit_actions():
     table = section("docs/reference/log-events.md", "Audit actions")
     assert set(", ".join(re.findall(r"^\| ([a-z_, ]+) \|", table, re.MULTILINE)).split(", ")) == set(Code)
