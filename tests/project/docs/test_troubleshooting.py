@@ -1,4 +1,7 @@
-"""Troubleshooting quotes the words that `status` prints, so that an operator can search for them."""
+"""Troubleshooting quotes the words that `status` prints, so that an operator can search for them.
+
+They are headings, because the site's search ranks by those.
+"""
 
 import re
 from functools import cache
@@ -59,11 +62,14 @@ def reports():
     return found
 
 
-def rows(title):
-    """The quotations and the code of each row of the first table under a heading."""
-    table = section("troubleshooting", title).partition("| --- |\n")[2].partition("\n\n")[0]
-    cells = [line.split(" | ")[0] for line in table.splitlines()]
-    return [(re.findall(r'"(.*?)"', cell), "".join(re.findall(r"`(\w+)`", cell))) for cell in cells]
+def entries(title):
+    """The quotations under a heading, by code. They are in each entry's own heading, and after its code."""
+    found = {}
+    for entry in section("troubleshooting", title).split("\n### ")[1:]:
+        heading, _, body = entry.partition("\n")
+        if last := re.search(r"\nCode: `(\w+)`\.(.*)", body, re.DOTALL):
+            found[last[1]] = re.findall(r'"(.*?)"', heading + " ".join(last[2].split()))
+    return found
 
 
 def quotes(quotation, lines):
@@ -71,19 +77,19 @@ def quotes(quotation, lines):
     return any(re.search(pattern, line, re.IGNORECASE) for line in lines)
 
 
-WARNINGS = {code: quotations for quotations, code in rows("`status` prints a warning")}
-NOTES = {code: quotations for quotations, code in rows("`status` prints a note")}
+WARNINGS = entries("`status` prints a warning")
+NOTES = entries("`status` prints a note")
 QUOTED = WARNINGS | NOTES
 
 
-def test_each_finding_has_one_row_in_the_table_of_its_level():
+def test_each_finding_has_one_entry_in_the_section_of_its_level():
     assert sorted([*WARNINGS, *NOTES]) == sorted(CASES)
     for findings, _ in reports():
         assert [each.code for each in findings if (each.level == "notice") != (each.code in NOTES)] == []
 
 
 @pytest.mark.parametrize("code", QUOTED)
-def test_status_prints_what_a_row_quotes(code):
+def test_status_prints_what_an_entry_quotes(code):
     lines = [
         line
         for findings, screen in reports()
@@ -94,7 +100,7 @@ def test_status_prints_what_a_row_quotes(code):
     assert [quotation for quotation in QUOTED[code] if not quotes(quotation, lines)] == []
 
 
-def test_each_finding_on_a_terminal_is_quoted_in_its_row():
+def test_each_finding_on_a_terminal_is_quoted_in_its_entry():
     for findings, screen in reports():
         for finding in findings:
             assert any(quotes(quotation, screen) for quotation in QUOTED[finding.code]), finding
@@ -102,6 +108,6 @@ def test_each_finding_on_a_terminal_is_quoted_in_its_row():
 
 def test_status_prints_each_quoted_cause_of_a_low_redundancy():
     lines = [line for _, screen in reports() for line in screen]
-    causes = [quotation for quotations, _ in rows("Why the redundancy is low") for quotation in quotations]
+    causes = re.findall(r'"(.*?)"', section("troubleshooting", "Why the redundancy is low"))
     assert causes
     assert [quotation for quotation in causes if not quotes(quotation, lines)] == []
