@@ -17,6 +17,8 @@ PROJECT = Path(__file__).resolve().parents[2]
 DOCS = PROJECT / "docs"
 MERMAID_SOURCE = PROJECT / ".site/mermaid.min.js"
 MERMAID = "assets/javascripts/mermaid.min.js"
+SEARCH_SOURCE = PROJECT / "tools/site/search.js"
+SEARCH = "assets/javascripts/search-options.js"
 OUTSIDE_RESOURCE = re.compile(r'<(?:script|link|img|iframe)\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]*)')
 SHOWN_AS_IS = (".md", ".svg", ".png")
 INCIDENT_PAGES = [
@@ -38,6 +40,7 @@ def on_config(config: MkDocsConfig) -> None:
     sections["Reference"] += [{f"{reference.name} API": reference.first_page} for reference in _references()]
     home = {"Home": ["index.md", "contents.md"]}
     config.nav = [home, *({title: links} for title, links in sections.items())]
+    config.extra_javascript.append(SEARCH)
 
 
 def _references() -> list[api.Reference]:
@@ -45,13 +48,14 @@ def _references() -> list[api.Reference]:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add Mermaid, every file outside docs/ that a page links to, and the generated API references."""
+    """Add the scripts, every file outside docs/ that a page links to, and the generated API references."""
 
     def add(path: str, content: str | bytes) -> None:
         # This only allows a page to be missing from the menu.
         files.append(File.generated(config, path, content=content, inclusion=InclusionLevel.NOT_IN_NAV))
 
     add(MERMAID, MERMAID_SOURCE.read_bytes())
+    add(SEARCH, SEARCH_SOURCE.read_bytes())
     _sources.clear()
     for file in files.documentation_pages():
         _sources[file.src_uri] = DOCS / file.src_uri
