@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cli.pages.test_findings import CASES, LIMIT, NOW_MS, cluster, third_member, words
+from tests.support.findings import CASES, LIMIT, NOW_MS, cluster, third_member, words
 from tests.support.runbook import section
 from tests.support.statuses import replies, voter
 from ticketing.admin.health import cluster_health
