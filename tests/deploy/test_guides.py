@@ -6,6 +6,7 @@ import shlex
 import pytest
 
 from tests.deploy.generate import init
+from tests.deploy.lego import lego_unit
 from tests.support.runbook import section
 from tests.support.terminal import process_on_terminal
 
@@ -33,3 +34,16 @@ def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, name, titl
         assert " ".join(expected.split()) in " ".join(" ".join(shown.lines).split())
     for path in re.findall(r"ticketing-cluster/[\w@./-]*\w", page):
         assert (tmp_path / path).exists()
+
+
+def test_lego_5_gets_the_options_of_lego_4_and_renews_at_every_run():
+    """The lab runs lego 4, whose `run` always gets a new certificate. lego 5 takes options only after `run`."""
+    old, new = (
+        lego_unit(f"lego version {version} linux/amd64")
+        .replace("\\\n", "")
+        .partition("ExecStart=")[2]
+        .split()
+        for version in ("4.9.1", "5.3.1")
+    )
+    program, *options, command = old
+    assert new == [program, command, *options, "--renew-force", "--no-random-sleep"]

@@ -12,6 +12,7 @@ import pytest
 from tests.deploy.lab.compose import PURE_PYTHON, compose_host
 from tests.deploy.lab.machines import running_machines, wait_for
 from tests.deploy.lab.operator import OPERATOR, REFUSED, UNHEALTHY, Operator
+from tests.deploy.lego import lego_unit
 from tests.support.certificates import make_authority
 from tests.support.runbook import code_blocks, commands
 
@@ -51,7 +52,7 @@ class CompanyOperator(Operator):
         )
 
     def run_agents(self, *hosts):
-        (unit,) = code_blocks(PAGE, "What to ask for", "ini")
+        unit = lego_unit(self.machine.check("lego --version", quiet=True))
         unit += "Environment=LEGO_CA_CERTIFICATES=/srv/https-ca.pem\n"
         for host in hosts:
             self.machines[host].write(self._trust | {"/etc/systemd/system/lego.service": unit})
