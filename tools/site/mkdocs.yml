@@ -29,7 +29,8 @@ theme:
       toggle: { icon: material/weather-sunny, name: Switch to light mode }
 
 plugins:
-  - search
+  # By default, the search leaves out common words, and so cannot find the options --since and --from.
+  - search: { pipeline: [] }
   - mkdocstrings:
       handlers:
         python:

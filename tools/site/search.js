@@ -1,11 +1,15 @@
-// The theme's search reads a leading dash, a colon and a tilde as operators, and finds nothing if they are misplaced, as
-// in `--once` or in a pasted message. No setting changes that. The box therefore reports its text without them, while
-// it still shows what the reader has typed.
+// The theme's search cannot take a pasted option or message as it is, and no setting changes that. The box therefore
+// reports a cleaned text, while it still shows what the reader has typed.
 {
+  // These are operators. The search finds nothing if one is misplaced, as in `--once`.
+  const OPERATORS = /(?<!\w)-+(?=\w)|[:~]/g;
+  // Each word counts as a prefix, so the "s" of "60 s" would match most of the manual.
+  const LONE_LETTERS = /(?<=\S\s+)[a-z]\b(?![-.]\w)/gi;
+
   const box = document.querySelector("input[name=query]");
   const typed = Object.getOwnPropertyDescriptor(HTMLInputElement.prototype, "value");
   Object.defineProperty(box, "value", {
-    get: () => typed.get.call(box).replace(/(?<!\w)-+(?=\w)|[:~]/g, " "),
+    get: () => typed.get.call(box).replace(OPERATORS, " ").replace(LONE_LETTERS, " "),
     set: (text) => typed.set.call(box, text),
   });
   // The theme has already read a query that came with the page's address.
