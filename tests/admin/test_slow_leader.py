@@ -5,6 +5,14 @@ import pytest
 from tests.support.response_times import LAYOUTS, measured
 from tests.support.statuses import replies
 from ticketing.admin.health import cluster_health
+from ticketing.admin.slow_leader import slow_leader_findings
+from ticketing.node.membership.fitness import LASTING_MS
+from ticketing.reports.models import NodeStatus, parse
+
+REMEDY = (
+    "move the leadership with `ticketing node transfer-leader --to {}`;"
+    " if the next leader is named too, raise every node's CPU limit"
+)
 
 
 def remedies(bodies):
@@ -16,8 +24,25 @@ def remedies(bodies):
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_leader_is_named_only_if_another_voter_would_be_much_faster(layout):
     rows, better = LAYOUTS[layout]
-    remedy = f"move the leadership with `ticketing node transfer-leader --to {better}`"
-    assert remedies(measured(rows)) == ([remedy] if better else [])
+    assert remedies(measured(rows)) == ([REMEDY.format(better)] if better else [])
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"clock": {"gate": "closed"}},
+        {"wall_ms": 1_000_000, "process": {"certificate_ends_ms": 1_000_000 + LASTING_MS - 1}},
+        {"tokens": {"outdated": True}},
+        {"disk_fault": "No space left on device"},
+        {"stopping": True},
+    ],
+)
+@pytest.mark.parametrize(("unfit", "better"), [([2], "node-3"), ([2, 3], None), ([1, 2, 3], "node-2")])
+def test_the_advice_names_no_voter_that_is_less_fit_than_the_leader(fault, unfit, better):
+    bodies = measured(LAYOUTS["delayed leader"][0])
+    statuses = [parse(NodeStatus, body | fault if n in unfit else body) for n, body in enumerate(bodies, 1)]
+    advice = [str(each.remedy) for each in slow_leader_findings(statuses[0], statuses)]
+    assert advice == ([REMEDY.format(better)] if better else [])
 
 
 @pytest.mark.parametrize(
