@@ -20,6 +20,8 @@ PIECE_NS = 100 * MS
 """A slow transfer arrives in pieces at about this interval."""
 KERNEL_BYTES = 256 * 1024
 """The default total of both kernels' buffers for one stream."""
+NOWHERE = "nowhere"
+"""A machine that is always off. A connection that a NAT has forgotten ends there."""
 
 
 class Host(Protocol):
@@ -167,6 +169,9 @@ class Network:
 
     def listen(self, address: str, machine: str, host: Host) -> None:
         self._listeners[address] = machine, host
+
+    def is_listening(self, address: str) -> bool:
+        return address in self._listeners
 
     def close_listeners(self, host: Host) -> None:
         """Close a host's listeners."""
@@ -344,6 +349,15 @@ class Network:
             return
         self.send(end, None)
         end.ended = True
+
+    def break_connection(self, end: End, *, silently: bool) -> None:
+        """Break one connection as a NAT or firewall does: reset both ends, or drop all its bytes from now on."""
+        if silently:
+            self.down[NOWHERE] = None
+            end.machine = NOWHERE
+        elif end.other is not None:
+            self._reset(end.other)
+            self._reset(end)
 
     def drop_host(self, host: Host) -> None:
         """Close an exited process's listeners and connections."""

@@ -1,0 +1,157 @@
+"""The check of waits allows what each fault explains, and no more."""
+
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from tests.sim.library.calls import Call
+from tests.sim.library.waits import Waits
+from tests.sim.library.wire import Wire
+from tests.sim.world import MS, S, World
+from ticketing.protocol import frames
+
+OWNER = 1 << 63
+TOKEN = 7
+ON_TIME = "a wait ends on time"
+
+
+class Process:
+    """One connection and one call, with a script in place of the library and the node."""
+
+    def __init__(self, *, calm=False, **handshake):
+        self.world = World(0)
+        self.failed = set()
+        self.waits = Waits(self.world, lambda rule, _: self.failed.add(rule), lambda _: calm, Counter())
+        self.connect(**handshake)
+
+    def connect(self, *, dial_ms=1, node_ms=1, stall_ms=0):
+        self.wire = Wire(self.world, "app", "socket", self.waits, lambda _: None)
+        self.sleep(dial_ms)
+        self.wire.read(b"banner\n")
+        self.wire.sent(b"proof\n")
+        self.sleep(node_ms)
+        self.wire.arrived()
+        self.sleep(stall_ms)
+        self.wire.read(frames.KEEPALIVE)
+
+    def sleep(self, ms):
+        self.world.run(self.world.now + ms * MS)
+
+    def call(self, wait_s, *, blocking=False):
+        app, now = SimpleNamespace(name="app"), self.world.now
+        self._call = Call(
+            (b"k",),
+            began_ns=now,
+            app=app,
+            kind="lock",
+            wait_ns=wait_s * S,
+            highest_token=0,
+            blocking=blocking,
+        )
+        self.waits.began(self._call)
+
+    def send(self):
+        self.wire.sent(frames.encode_w(self._call.wait_ns // S, 1, OWNER, [b"k"], 0, 0, 0))
+
+    def reply(self, opcode, ident=OWNER):
+        self.waits.reply_read(self.wire, opcode, ident)
+
+    def allowed_ms(self):
+        """Return how much longer the call may take, to the nearest 100 ms."""
+        began_ns = self.world.now
+        assert not self.failed
+        while not self.failed:
+            self.sleep(10)
+            self.waits.check()
+        assert self.failed == {ON_TIME}
+        return round((self.world.now - began_ns) / MS, -2)
+
+
+def waiting(wait_s=1, **options):
+    process = Process(**options)
+    process.call(wait_s)
+    process.send()
+    return process
+
+
+@pytest.mark.parametrize(
+    ("opcode", "allowed_ms"), [(frames.GRANTED_WAITED, 100), (frames.TIMEOUT, 200), (frames.NOT_LEADING, 600)]
+)
+def test_a_reply_at_the_deadline_ends_the_call_or_gives_it_one_grace_period(opcode, allowed_ms):
+    process = waiting()
+    process.sleep(1000)
+    process.reply(opcode)
+    assert process.allowed_ms() == allowed_ms
+
+
+def test_silence_explains_a_grace_period_with_the_true_round_trip():
+    assert waiting().allowed_ms() == 1600
+    assert waiting(node_ms=900).allowed_ms() == 2500
+
+
+def test_a_stall_in_the_handshake_explains_nothing_later_unless_the_dial_was_slow_too():
+    assert waiting(stall_ms=2500).allowed_ms() == 1600
+    assert waiting(dial_ms=1000, stall_ms=2500).allowed_ms() == 2600
+
+
+def test_a_stall_explains_only_its_part_after_the_deadline():
+    for stall_ms, allowed_ms in ((900, 1600), (3000, 3600)):
+        process = waiting()
+        process.waits.stalled(process.world.now + stall_ms * MS, only_the_loop=False)
+        assert process.allowed_ms() == allowed_ms
+
+
+def test_a_cancel_that_met_a_stall_gets_time_for_a_new_connection():
+    for stall_ms, allowed_ms in ((0, 1600), (6000, 8100)):
+        process = waiting()
+        process.wire.closed()
+        process.waits.stalled(process.world.now + stall_ms * MS, only_the_loop=False)
+        assert process.allowed_ms() == allowed_ms
+
+
+def test_a_blocked_loop_explains_no_late_blocking_call():
+    process = Process()
+    process.call(1, blocking=True)
+    process.waits.stalled(5 * S, only_the_loop=True)
+    assert process.allowed_ms() == 1600
+
+
+def test_a_calm_cluster_explains_no_unsent_call():
+    for calm, allowed_ms in ((False, 3300), (True, 100)):
+        process = Process(calm=calm)
+        process.call(0)
+        assert process.allowed_ms() == allowed_ms
+
+
+def test_only_a_recent_release_of_the_same_key_explains_a_wait_after_a_refusal():
+    for key, age_ms, allowed_ms in ((b"k", 0, 8300), (b"other", 0, 200), (b"k", 6000, 200)):
+        process = Process()
+        process.waits.releasing(TOKEN, (key,))
+        process.sleep(age_ms)
+        process.call(0)
+        process.send()
+        process.reply(frames.TIMEOUT)
+        assert process.allowed_ms() == allowed_ms
+
+
+def test_a_call_cannot_follow_redirects_for_ever():
+    process = waiting()
+    for _ in range(250):
+        process.sleep(100)
+        process.reply(frames.NOT_LEADING)
+        process.send()
+    assert process.failed == {ON_TIME}
+
+
+def test_input_that_waited_through_a_freeze_shows_no_life():
+    assert waiting(stall_ms=3900).failed == set()
+    assert waiting(stall_ms=4100).failed == {"no acquire on a session in doubt"}
+
+
+def test_a_process_that_freezes_in_a_second_handshake_may_use_that_session():
+    process = Process(stall_ms=4100)
+    process.connect(stall_ms=4100)
+    process.call(1)
+    process.send()
+    assert process.failed == set()
