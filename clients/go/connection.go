@@ -24,6 +24,8 @@ const drainTime = 50 * time.Millisecond
 
 // A connection carries the bytes of one session. It implements link.
 type connection struct {
+	dialledAt instant
+
 	socket      net.Conn
 	stream      net.Conn // the socket, or TLS over it
 	input       *bufio.Reader
@@ -66,7 +68,21 @@ func (b *Broker) connect(sl *slot) {
 	}
 }
 
-func (b *Broker) open(sl *slot, t target) (c *connection, g greeting, failure *Error) {
+// open returns an authenticated connection. A handshake whose first line waited through a freeze says nothing about
+// the connection, so open repeats it. It accepts the repeat however long that takes, so that a process that freezes
+// often still connects.
+func (b *Broker) open(sl *slot, t target) (*connection, greeting, *Error) {
+	c, g, failure := b.openOnce(sl, t)
+	if g.firstLine < doubtAfter {
+		return c, g, failure
+	}
+	if failure == nil {
+		c.close()
+	}
+	return b.openOnce(sl, t)
+}
+
+func (b *Broker) openOnce(sl *slot, t target) (c *connection, g greeting, failure *Error) {
 	host, port, _ := net.SplitHostPort(sl.address)
 	ip, err := netip.ParseAddr(host)
 	ips := []netip.Addr{ip}
@@ -79,11 +95,12 @@ func (b *Broker) open(sl *slot, t target) (c *connection, g greeting, failure *E
 		}
 	}
 	for _, token := range t.tokens {
+		dialledAt := elapsed()
 		socket, err := dialAny(b.running, ips, port)
 		if err != nil {
 			return nil, g, newError(ErrNotConnected, "cannot connect: %v", rootCause(err))
 		}
-		c = &connection{socket: socket, stream: socket, hasOutput: make(chan struct{}, 1)}
+		c = &connection{socket: socket, stream: socket, dialledAt: dialledAt, hasOutput: make(chan struct{}, 1)}
 		c.closed, c.cancel = context.WithCancel(b.running)
 		// Closing the TLS stream instead could block, because that writes an alert.
 		closed := c.closed
@@ -155,10 +172,13 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 	if _, err := c.stream.Write(wire.Response(token, g.Nonce)); err != nil {
 		return g, newError(ErrNotConnected, "cannot send the handshake: %v", rootCause(err))
 	}
-	if line, failure = c.readLine("reply to the handshake", ""); failure != nil {
+	line, failure = c.readLine("reply to the handshake", "")
+	g.firstLine = elapsed() - sentAt
+	if failure != nil {
 		return g, failure
 	}
-	g.roundTrip = elapsed() - sentAt
+	// Each of the two steps takes a round trip or more, and a stall of this process lengthens only one.
+	g.roundTrip = min(sentAt-c.dialledAt, g.firstLine)
 	switch first, _, _ := wire.Decode([]byte(line + "\n")); first.Op {
 	case wire.KeepAlive, wire.Leader:
 		g.leader = first.Text
@@ -194,8 +214,14 @@ func (c *connection) secure(config *tls.Config, host, tlsSource string) *Error {
 func (c *connection) readLine(what, hint string) (string, *Error) {
 	c.socket.SetDeadline(time.Now().Add(stepTimeout))
 	var line []byte
-	for len(line) < wire.MaxLineBytes {
+	for lastLook := false; len(line) < wire.MaxLineBytes; {
 		next, err := c.input.ReadByte()
+		if errors.Is(err, os.ErrDeadlineExceeded) && !lastLook {
+			// A freeze can end the read without a look at the socket, where the line may be waiting.
+			lastLook = true
+			c.socket.SetDeadline(time.Now().Add(drainTime))
+			continue
+		}
 		if err != nil {
 			return "", newError(ErrNotConnected, "no %s arrived: %v%s", what, rootCause(err), hint)
 		}

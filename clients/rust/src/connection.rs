@@ -32,10 +32,11 @@ pub(crate) async fn run(guard: TaskGuard, address: String, wake: Arc<Notify>) {
         if let Some(changed) = shared.access.reload() {
             shared.with(|core| core.reconfigure(changed, shared.clock.now()));
         }
+        let dial_began = shared.clock.now();
         let reason = tokio::select! {
             dialled = dial(shared, id, host, port) => match dialled {
                 Ok(stream) => {
-                    let session = shared.with(|core| core.pool.connected(id, shared.clock.now()));
+                    let session = shared.with(|core| core.pool.connected(id, dial_began, shared.clock.now()));
                     let Some(session) = session else { return };
                     serve(shared, session, stream, &wake).await;
                     None

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import AsyncIterator
 
 from tests.conformance import wire
 from tests.conformance.context import Context, now, scenario
+from tests.conformance.library import Driver
+from tests.conformance.scenarios.connections import DOUBT_S, serve
 from tests.conformance.scenarios.frames import in_single_bytes
-from tests.conformance.server import DOMAIN, Session
+from tests.conformance.server import DOMAIN, Server, Session
 from tests.conformance.wire import ACQUIRE
 
 
@@ -237,3 +241,64 @@ async def a_server_before_0_2_0_is_refused_by_name(ctx: Context) -> None:
         error = await (await ctx.broker(server)).acquire().failure()
         assert (error.kind, "0.2.0" in error.message) == ("unsupported", True), error
         assert not server.log
+
+
+@contextlib.asynccontextmanager
+async def frozen_before_the_first_line(server: Server, driver: Driver, seconds: float) -> AsyncIterator[None]:
+    """Freeze the client, send its first lines, and cut the connections. The block runs before it wakes."""
+    await server.until(
+        lambda: sum(each.response is not None for each in server.sessions) >= 2, "two responses"
+    )
+    with driver.frozen():
+        await asyncio.sleep(0.1)
+        server.holds_first_line = False
+        for session in server.sessions:
+            if session.response is not None:
+                session.first_line()
+        server.cut()
+        await asyncio.sleep(seconds - 0.1)
+        yield
+
+
+@scenario("dead-connections-and-frozen-processes")
+async def a_first_line_that_waited_through_a_freeze_is_not_trusted(ctx: Context) -> None:
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True, answers=serve)
+    broker = await ctx.broker(server, driver=driver)
+    await broker.ready(0)
+    async with frozen_before_the_first_line(server, driver, DOUBT_S + 1):
+        lock = broker.lock("key", wait=0)
+    assert await (await lock.ticket()).released()
+
+
+@scenario("bounded-waits", alone=True)
+async def a_stall_in_the_handshake_does_not_count_as_the_round_trip(ctx: Context) -> None:
+    stall_s = 2.5
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True, exact_waits=True)
+    broker = await ctx.broker(server, driver=driver)
+    await broker.ready(0)
+    async with frozen_before_the_first_line(server, driver, stall_s):
+        pass
+    assert await broker.ready()
+    server.cut()
+    began = now()
+    assert await broker.lock("key", wait=0.1).kind() == "timeout"
+    assert now() - began < stall_s
+
+
+@scenario("dead-connections-and-frozen-processes")
+async def a_process_that_is_frozen_in_every_handshake_still_connects(ctx: Context) -> None:
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True)
+    broker = await ctx.broker(server, driver=driver)
+    await broker.ready(0)
+
+    def held() -> list[Session]:
+        return [each for each in server.sessions if each.response and not each.opened.is_set()]
+
+    for _ in range(2):
+        await server.until(lambda: len(held()) >= 2, "two responses")
+        with driver.frozen():
+            await asyncio.sleep(0.1)
+            for session in held():
+                session.first_line()
+            await asyncio.sleep(DOUBT_S + 0.5)
+    assert await broker.ready()

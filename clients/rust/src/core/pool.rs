@@ -305,14 +305,15 @@ impl Pool {
     }
 
     /// Starts a session after TCP and TLS are established. Returns `None` if the connection was removed.
-    pub(crate) fn connected(&mut self, id: ConnectionId, now: Nanos) -> Option<SessionId> {
+    pub(crate) fn connected(&mut self, id: ConnectionId, dial_began: Nanos, now: Nanos) -> Option<SessionId> {
         let session_id = self.new_id();
         let connection = find(&mut self.connections, id)?;
         connection.session = Some(session_id);
         connection.urgent = false;
         let token = self.settings.target.tokens[connection.rejections % self.settings.target.tokens.len()].clone();
         let hello = self.settings.hello.clone();
-        self.sessions.insert(session_id, Session::new(id, connection.address.clone(), token, hello, now));
+        self.sessions
+            .insert(session_id, Session::new(id, connection.address.clone(), token, hello, dial_began, now));
         Some(session_id)
     }
 
@@ -427,7 +428,8 @@ impl Pool {
 
     /// Replaces the sessions that may be dead, and closes replaced ones that are no longer needed.
     pub(super) fn check_health(&mut self, now: Nanos) {
-        if now > self.checked + IDLE_TIMEOUT {
+        let frozen_in_handshake = self.sessions.values().any(|one| one.was_frozen_in_handshake(self.checked, now));
+        if frozen_in_handshake || now > self.checked + IDLE_TIMEOUT {
             self.search(now);
         }
         self.checked = self.checked.max(now);

@@ -16,7 +16,7 @@ import { Alarm, freezes, noticeFreeze } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
 import { nextTick } from "../runtime/host.js";
 import { randomId } from "../runtime/ids.js";
-import type { Connection } from "./dial.js";
+import { type Connection, DOUBT_MS } from "./dial.js";
 
 /** What waits for the reply to an acquire. */
 export interface AcquireCaller {
@@ -46,7 +46,6 @@ export interface SessionEvents {
   closed(session: Session, reason: TicketError): void;
 }
 
-const DOUBT_MS = 4000;
 const SILENCE_MS = 10_000;
 const RETIRED_CHECK_MS = 100;
 /** Writing early lets the leader work while the remaining callers of this turn run. */

@@ -156,7 +156,7 @@ impl Harness {
     /// Starts a session on connection `number`, without the handshake.
     pub(super) fn connect(&mut self, number: usize) -> SessionId {
         let id = self.core.pool.connections[number].id;
-        self.core.pool.connected(id, self.now).expect("a connection that is wanted")
+        self.core.pool.connected(id, self.now, self.now).expect("a connection that is wanted")
     }
 
     /// Opens a session on connection `number`. The server's first line is `first`.

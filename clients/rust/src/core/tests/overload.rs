@@ -177,6 +177,7 @@ fn a_call_without_a_limit_sends_the_longest_wait_however_late() {
 fn the_window_and_the_grace_grow_with_the_round_trip() {
     let mut harness = Harness::new(&["a:1"]);
     let session = harness.connect(0);
+    harness.advance(7 * WAIT);
     harness.send(session, banner(&domain(FIRST_TOKEN, 1), "a:1").replace("+x", "+x+w+r+i+m").as_bytes());
     harness.core.poll_session(session, true, &mut Vec::new(), harness.now);
     harness.advance(7 * WAIT);

@@ -128,7 +128,9 @@ impl World {
     }
 
     fn dial(&mut self, connection: usize) {
-        let Some(session) = self.core.pool.connected(self.core.pool.connections[connection].id, self.now) else {
+        let Some(session) =
+            self.core.pool.connected(self.core.pool.connections[connection].id, self.now, self.now)
+        else {
             return;
         };
         let node = connection;

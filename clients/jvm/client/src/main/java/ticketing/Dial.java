@@ -38,7 +38,11 @@ final class Dial {
   private static final long NEXT_ADDRESS = 250 * Time.MS;
   private static final Duration FUTURE_MAX = Duration.ofDays(60);
 
-  record Opened(Link link, Banner banner, @Nullable String leader, long roundTrip) {}
+  /**
+   * {@code firstLine} is the time from the response to the banner until the first line was read.
+   */
+  record Opened(
+      Link link, Banner banner, @Nullable String leader, long roundTrip, long firstLine) {}
 
   /** The node refuses new sessions, because it is stopping. */
   static final class Stopping extends IOException {
@@ -52,6 +56,7 @@ final class Dial {
   private final String address;
   private final Access.Target target;
   private final Selector selector;
+  private final long dialledAt = Time.now();
 
   /** This thread only reports its progress there, in the volatile fields. */
   private final Pool.Slot slot;
@@ -65,6 +70,18 @@ final class Dial {
 
   /** Returns an authenticated connection. A permanent failure is a {@link TicketException}. */
   static Opened open(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
+      throws IOException {
+    Opened opened = openOnce(slot, hosts, target);
+    if (opened.firstLine < Session.DOUBT) {
+      return opened;
+    }
+    // The first line waited through a freeze, in which the connection may have died. The repeat is
+    // accepted however long it takes, so that a process that freezes often still connects.
+    Link.closeQuietly(opened.link.channel);
+    return openOnce(slot, hosts, target);
+  }
+
+  private static Opened openOnce(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
       throws IOException {
     String address = slot.address;
     for (String token : target.tokens()) {
@@ -218,11 +235,11 @@ final class Dial {
     if (!last.isEmpty() && !(last.startsWith("L") && Wire.isAddress(last.substring(1)))) {
       throw refusal(last);
     }
+    long firstLine = Time.now() - sentAt;
+    // Each of the two steps takes a round trip or more, and a stall lengthens only one.
+    long roundTrip = Math.min(STEP, Math.min(sentAt - dialledAt, firstLine));
     return new Opened(
-        link,
-        banner,
-        last.isEmpty() ? null : last.substring(1),
-        Math.min(STEP, Time.now() - sentAt));
+        link, banner, last.isEmpty() ? null : last.substring(1), roundTrip, firstLine);
   }
 
   private static IOException refusal(String line) {
@@ -257,7 +274,8 @@ final class Dial {
   private void exchange(Link link, long deadline, String expected) throws IOException {
     link.channel.register(
         selector, SelectionKey.OP_READ | (link.flush() ? 0 : SelectionKey.OP_WRITE));
-    if (!select(deadline) && Time.now() >= deadline) {
+    // A freeze ends the wait without a look at the socket, where the reply may be waiting.
+    if (!select(deadline) && Time.now() >= deadline && selector.selectNow(key -> {}) == 0) {
       throw new SocketTimeoutException(
           "no " + expected + " within 3 s; check that both sides agree on TLS");
     }
