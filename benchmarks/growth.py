@@ -1,6 +1,7 @@
 """Check that ten times the locks or waiters cost at most 15 times the CPU, and that no loop iteration takes 100 ms.
 
-Each size has its own standalone node. All times are the node's CPU time, so the machine need not be idle.
+Each sample of each size has its own standalone node. All times are the node's CPU time. A busy machine lengthens even
+that, through its caches, so the sizes take turns and the check judges the median of several samples.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from statistics import median
 from typing import NamedTuple
 
 import uvloop
@@ -125,19 +127,47 @@ def measure(size: int) -> dict[str, Cost]:
     return costs
 
 
+class Growth(NamedTuple):
+    """One job's samples at the two sizes, in the order in which they were taken."""
+
+    small: list[Cost]
+    large: list[Cost]
+
+    @property
+    def ratios(self) -> list[float]:
+        return [large.cpu_ms / small.cpu_ms for small, large in zip(self.small, self.large, strict=True)]
+
+    @property
+    def longest_iteration_ms(self) -> float:
+        return median(cost.longest_iteration_ms for cost in self.large)
+
+    @property
+    def passes(self) -> bool:
+        return median(self.ratios) <= RATIO_MAX and self.longest_iteration_ms <= ITERATION_MAX_MS
+
+    def cells(self) -> list[str]:
+        times = [number(median(cost.cpu_ms for cost in costs)) for costs in self]
+        ratio = f"{number(median(self.ratios))} ({number(min(self.ratios))} to {number(max(self.ratios))})"
+        return [*times, ratio, number(self.longest_iteration_ms)]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--size", type=int, default=95_000, help="the larger number of locks and of waiters")
-    size = parser.parse_args().size
-    small, large = measure(size // 10), measure(size)
-    rows = {
-        job: (small[job].cpu_ms, cost.cpu_ms, cost.cpu_ms / small[job].cpu_ms, cost.longest_iteration_ms)
-        for job, cost in large.items()
+    parser.add_argument("--samples", type=int, default=5, help="how often to measure each size")
+    options = parser.parse_args()
+    size = options.size
+    pairs = [(measure(size // 10), measure(size)) for _ in range(options.samples)]
+    jobs = {
+        job: Growth([small[job] for small, _ in pairs], [large[job] for _, large in pairs])
+        for job in pairs[0][0]
     }
     header = ["Job", f"CPU for {size // 10:,}, ms", f"CPU for {size:,}, ms", "Ratio", "Longest iteration, ms"]
-    print(markdown(header, [[job, *map(number, row)] for job, row in rows.items()]))
-    if any(ratio > RATIO_MAX or longest_ms > ITERATION_MAX_MS for _, _, ratio, longest_ms in rows.values()):
-        sys.exit(f"A ratio exceeds {RATIO_MAX}, or an iteration {ITERATION_MAX_MS} ms. Profile that job.")
+    print(markdown(header, [[job, *growth.cells()] for job, growth in jobs.items()]))
+    if not all(growth.passes for growth in jobs.values()):
+        sys.exit(
+            f"A median ratio exceeds {RATIO_MAX}, or an iteration {ITERATION_MAX_MS} ms. Profile that job."
+        )
 
 
 if __name__ == "__main__":
