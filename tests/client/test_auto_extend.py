@@ -53,20 +53,18 @@ async def test_lease_is_extended_while_the_block_runs(new_server, new_broker, cl
     assert not extended_leases(broker)
 
 
-@pytest.mark.parametrize(
-    ("lease", "wait_s", "cause"),
-    [(3, 4, "no response before the lease ended"), (12, 10, "no response within 5 s")],
-)
+@pytest.mark.parametrize(("lease", "cause"), [(3, "before the lease ended"), (12, "within 5 s")])
 async def test_the_warning_names_the_deadline_that_ended_the_extension(
-    new_server, new_broker, clock, caplog, lease, wait_s, cause
+    new_server, new_broker, clock, caplog, lease, cause
 ):
     server = await new_server()
     FakeLockTable(server)
     ticket = await new_broker(server).lock("key", lease=lease).acquire()
     server.answer = lambda _: None
-    await clock.advance(wait_s, server)
-    assert bool(ticket.lost) == (wait_s > lease)
-    assert cause in next(message for message in caplog.messages if message.startswith("cannot extend"))
+    await clock.advance(lease + 1, server)
+    assert ticket.lost
+    first = next(message for message in caplog.messages if message.startswith("cannot extend"))
+    assert f"no response {cause}" in first
 
 
 async def test_extension_needs_the_option_and_a_block(new_server, new_broker, clock):
