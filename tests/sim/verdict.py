@@ -27,6 +27,7 @@ NOTICED_NS = 8 * S
 """A fault must last 3 s, and so must the closed gate of a leader that then has to give way."""
 GRANTS_WITHIN_NS = 15 * S
 """An election, a transfer of leadership, and a client's search for the new leader."""
+SNAPSHOT_NS = 3 * NOTICED_NS
 REPAIRED_WITHIN_NS = 40 * S
 FAULTS = {
     "link": "link",
@@ -75,6 +76,7 @@ class VerdictScenario(MajorityScenario):
         self._mix = dict(enumerate(MIXES.values())).get(seed % MIX_EVERY)
         super().__init__(seed, **options)
         self._injected: list[tuple[str, set[str]]] = []
+        self._snapshot_sender: Machine | None = None
         self.history.bounds_are_wide = False  # A lease beyond the stored limits gets `B`.
         if not (self._mix.covers if self._mix else self.world.chance(0.5)):
             self._opted_out.update(self.machines.values())
@@ -88,6 +90,16 @@ class VerdictScenario(MajorityScenario):
         return swarm
 
     def run(self) -> None:
+        if (verdict := self._verdict_under_faults()) is not None:
+            self._check_reason(verdict)
+            if verdict.redundancy_limit.without or not verdict.redundancy_limit.causes:  # It grants as it is.
+                trials = (self._lose_promised, self._lose_promised, self._lose_fatal, self._stop)
+                self.world.rng.choice(trials)(verdict)
+        self._repair()
+        self._check_history()
+
+    def _verdict_under_faults(self) -> RaftStatus | None:
+        """Inject the faults, give the cluster time to notice them, and return what the leader says."""
         world = self.world
         self.loop_profile.slow_down()
         self._require_full_redundancy()
@@ -100,14 +112,7 @@ class VerdictScenario(MajorityScenario):
         world.run(
             world.now + NOTICED_NS + REWRITE_NS * any(FAULTS[kind] == "disk" for kind, _ in self._injected)
         )
-        if (verdict := self._verdict()) is not None:
-            self._check_reason(verdict)
-            if verdict.redundancy_limit.without or not verdict.redundancy_limit.causes:  # It grants as it is.
-                world.rng.choice((self._lose_promised, self._lose_promised, self._lose_fatal, self._stop))(
-                    verdict
-                )
-        self._repair()
-        self._check_history()
+        return self._verdict()
 
     # --- faults
 
@@ -143,11 +148,20 @@ class VerdictScenario(MajorityScenario):
 
     def _leave_behind(self, machine: Machine, leader: Machine) -> None:
         """Compact the log while a node is cut off. Its snapshot then outlasts the reading of the verdict."""
-        leader.process.shell.snapshot_ns = 3 * NOTICED_NS
+        self._snapshot_sender = leader
+        leader.process.shell.snapshot_ns = SNAPSHOT_NS
         self.network.cut(leader.name, machine.name)
         self.world.run(self.world.now + NOTICED_NS)
         self._load(grants=500).vanish(power=False)
+        self._leave_a_lock()  # The snapshot of an empty table would arrive too soon.
         self.network.heal(leader.name, machine.name)
+
+    def _leave_a_lock(self) -> None:
+        holder = self._behaviour(lease_s=4)
+        holder.abandon = 1.0
+        self.new_client(holder)
+        self.until(lambda: self.clients[-1].grants > 0, GRANTS_WITHIN_NS)
+        self.clients[-1].vanish(power=False)
 
     def _fail_disk(self, process) -> None:
         """Renew a short failure, because a write that has begun waits for the whole of it."""
@@ -226,14 +240,19 @@ class VerdictScenario(MajorityScenario):
             )
 
     def _lose_fatal(self, verdict: RaftStatus) -> None:
-        """Nodes that the leader does not hear count as lost, so they are lost here too."""
+        """Lose the named nodes in the worst way, because the verdict must allow for that.
+
+        Nodes that the leader does not hear count as lost, so they are lost here too. A snapshot's sender loses its
+        power: if only its process died, its kernel could deliver the rest, and the receiver could then be elected.
+        """
         without, leader, cut = (
             verdict.redundancy_limit.without,
             self.leader().machine,
             self._with("link", "one way"),
         )
         if without and self._is_certain():
-            self._lose([each for each in self._awake() if each.name in without or {each.name, leader} in cut])
+            lost = [each for each in self._awake() if each.name in without or {each.name, leader} in cut]
+            self._lose(lost, powerless=self._snapshot_sender)
             if self._grants(lease_s=5):
                 raise Violation(
                     "the verdict never promises too little", f"a grant without {without}: {self._injected}"
@@ -266,14 +285,18 @@ class VerdictScenario(MajorityScenario):
             )
         return losses[0]
 
-    def _lose(self, machines) -> None:
-        """Lose them under load, so that the survivors' logs differ."""
+    def _lose(self, machines, *, powerless: Machine | None = None) -> None:
+        """Lose them under load, so that the survivors' logs differ. `powerless` always loses its power."""
         client = self._load(grants=10)
         self._away.update(machines)
         for machine in machines:
-            machine.process.kill(power=self.world.chance(0.5))
+            machine.process.kill(power=self._loses_power() or machine is powerless)
         client.vanish(power=False)
         self.world.run(self.world.now + SAMPLE_VALID_NS)  # Until then, a lost node's clock still counts.
+
+    def _loses_power(self) -> bool:
+        """Draw whether a loss takes the whole machine, or only its process."""
+        return self.world.chance(0.5)
 
     def _load(self, grants: int):
         """Start a busy client, and return it once it has had more than this many grants."""
