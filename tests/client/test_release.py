@@ -145,6 +145,21 @@ async def test_full_queue_fails_at_once(new_server, new_broker, monkeypatch):
     assert await second
 
 
+async def test_unsettled_after_a_full_queue_refuses_a_background_release(
+    new_server, new_broker, clock, monkeypatch
+):
+    server = await new_server()
+    broker = new_broker(server)
+    ticket = await held(server, broker, lease=20)
+    monkeypatch.setattr(release, "OPEN_MAX", 0)
+    ticket.close()
+    assert not await broker.settled(0)
+    await clock.jump(19)
+    assert not await broker.settled(0)
+    await clock.jump(12)
+    assert await broker.settled(0)
+
+
 async def test_collected_ticket_is_released_with_a_warning(new_server, new_broker):
     server = await new_server()
     broker = new_broker(server)
