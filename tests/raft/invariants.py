@@ -6,7 +6,7 @@ matching, leader completeness, state machine safety) are checked by the harness 
 
 from __future__ import annotations
 
-from tests.sim.world import Violation
+from tests.support.violation import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.log import ENTRY_OVERHEAD, Log

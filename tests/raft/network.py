@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from tests.raft.driver import output_of
 from tests.raft.invariants import Witness
-from tests.sim.world import Violation
+from tests.support.violation import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.messages import AppendReply, Message, decode, decode_change, encode

@@ -10,6 +10,10 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from random import Random
 
+from tests.support.violation import Violation, rule_of
+
+__all__ = ["MS", "PPB", "WALL_START_NS", "Clock", "S", "Violation", "World", "rule_of"]
+
 MS = 1_000_000
 S = 1_000_000_000
 PPB = 1_000_000_000
@@ -19,22 +23,6 @@ WALL_START_NS = 1_900_000_000 * S
 
 EVENTS_MAX = 2_000_000
 """The limit per run. The busiest valid runs need about a quarter of it."""
-
-
-class Violation(AssertionError):  # noqa: N818 - a finding, not a simulator error
-    """An invariant does not hold."""
-
-    def __init__(self, rule: str, detail: str) -> None:
-        super().__init__(f"{rule}: {detail}")
-        self.rule = rule
-        """The invariant's name."""
-
-
-def rule_of(error: BaseException) -> str:
-    """Return the name of the check that raised this, or "" for a crash. All bare assertions share one name."""
-    if isinstance(error, Violation):
-        return error.rule
-    return "AssertionError" if isinstance(error, AssertionError) else ""
 
 
 class World:

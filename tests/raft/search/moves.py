@@ -9,7 +9,7 @@ from collections import deque
 
 from tests.raft.network import S, Snapshot
 from tests.raft.search.observed import ObservedNetwork, Reached
-from tests.sim.world import Violation
+from tests.support.violation import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import FUTILE_CAMPAIGNS, Role
 from ticketing.raft.membership import ChangeRefused, moving_to, with_learner, without_learner

@@ -4,7 +4,7 @@ from collections import Counter
 from enum import StrEnum
 
 from tests.raft.network import Network
-from tests.sim.world import Violation
+from tests.support.violation import Violation
 from ticketing.raft.election import Role
 from ticketing.raft.messages import PreVoteAnswer, PreVoteRequest, TimeoutNow, VoteAnswer
 from ticketing.raft.quorum import EVERYTHING

@@ -8,7 +8,7 @@ from tests.raft.search.adversary import Adversary
 from tests.raft.search.moves import SteeredNetwork
 from tests.raft.search.observed import Reached
 from tests.raft.search.progress import check_progress
-from tests.sim.world import rule_of
+from tests.support.violation import rule_of
 
 QUICK = range(300)
 """The seeds of `make test`."""
