@@ -1,0 +1,58 @@
+"""The kinds of run that the search shares its time among."""
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from tests.raft.search import run as raft
+from tests.raft.search.observed import Reached
+from tests.sim import fitness, majority, run, verdict
+from tests.sim.world import S
+
+RESERVED = 100_000
+"""The search skips each family's first seeds, because the test suites and `make sim` run those."""
+
+
+class Outcome(NamedTuple):
+    failure: str
+    """Empty if the run passed."""
+    exercised: Mapping[str, int]
+    """How often each thing happened."""
+
+
+class Family(NamedTuple):
+    name: str
+    """Its key in the file of ranges, so renaming it forgets what was tried."""
+    share: int
+    """Its percentage of the time."""
+    first_seed: int
+    run: Callable[[int], Outcome]
+    program: str
+    """The module whose `--seed` replays a run."""
+
+
+def _simulate(seed: int) -> Outcome:
+    result = run.run_seed(seed)
+    exercised = {
+        "virtual seconds": round(result.virtual_ns / S),
+        "grants": result.grants,
+        "elections": result.elections,
+        "log conflicts": result.conflicts,
+        "membership changes": result.changes,
+        "snapshots": result.snapshots,
+        "resumes": result.resumes,
+    }
+    return Outcome(result.failure, exercised)
+
+
+def _search_raft(seed: int) -> Outcome:
+    result = raft.run_seed(seed)
+    return Outcome(result.failure, {each.value: result.reached[each] for each in Reached})
+
+
+FAMILIES = (
+    Family("general", 30, RESERVED, _simulate, "tests.sim"),
+    Family("majority", 8, majority.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
+    Family("verdict", 8, verdict.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
+    Family("fitness", 4, fitness.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
+    Family("raft", 10, RESERVED, _search_raft, "tests.raft.search"),
+)
