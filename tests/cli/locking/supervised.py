@@ -45,7 +45,7 @@ class FakeTicket:
     lost_while_held = lost
 
     def conservative_remaining(self) -> float:
-        return self._end_s - time.monotonic()
+        return 0 if self.lost else self._end_s - time.monotonic()
 
     async def extend(self, lease_s=None) -> bool:
         if not self._extends:

@@ -96,6 +96,24 @@ def test_a_job_that_lost_the_client_token_is_told_of_the_option(standalone, tmp_
     ticketing.ok("run", "job", "--pass-token", "--", *job, **variables)
 
 
+@pytest.mark.parametrize(
+    ("outer", "inner", "told"),
+    [
+        ("hook", "hook --wait 0.1", True),
+        ("hook/a hook/b", "hook/b --wait 0", True),
+        ("own", "other --wait 0", False),
+    ],
+    ids=["same key", "key set", "a stranger's key"],
+)
+def test_a_hook_is_told_if_the_job_around_it_holds_the_key(ticketing, outer, inner, told):
+    if not told:
+        ticketing.ok("acquire", "other", "--lease", 250)
+    hook = command("run", *inner.split(), "--", "true")
+    code, _, err = ticketing.run("run", *outer.split(), "--pass-token", "--", *hook)
+    assert (code, "is held by" in err) == (3, True)
+    assert ("the job around this command" in err, "hint: " in err) == (told, told)
+
+
 @pytest.mark.parametrize(("options", "third"), [(("--limit", 2), 3), (("--shared",), 0)])
 def test_acquire_takes_permits_and_read_locks_with_a_note(ticketing, tmp_path, options, third):
     take = ("acquire", tmp_path.name, "--wait", 0, "--lease", 200, *options)

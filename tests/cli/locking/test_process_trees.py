@@ -145,6 +145,7 @@ def stop_a_random_tree(node, broker, folder, seed, stop, terminal):
         found = (survivors, process.wait(TIMEOUT_S))
         assert found == ([], status), (key, (folder / "log").read_text())
         assert "suspended" not in stop or "was suspended" in (folder / "log").read_text(), key
+        assert "suspended" not in stop or "--grace" in (folder / "log").read_text(), key
         assert select.select([alive], [], [], TIMEOUT_S)[0], key
 
 

@@ -363,6 +363,27 @@ def test_waiting_command_names_the_holder_and_its_note_without_admin_access(tick
         assert waiter.returncode == 0
 
 
+def test_waiting_step_names_the_holder_in_a_pipeline_but_not_under_cron(ticketing):
+    ticketing.ok("acquire", "logged", "--lease", "4m", "--note", "pipeline-41")
+    cases = [
+        ("true", "run -- true", True),
+        ("true", "acquire --extend --max-time 1", True),
+        ("true", "run --quiet -- true", False),
+        ("true", "acquire", False),  # Scripts may read its token with `2>&1`.
+        ("false", "run -- true", False),
+        ("", "run -- true", False),
+    ]
+
+    def is_logged(case):
+        name, *words = case[1].split()
+        code, _, err = ticketing.run(name, "logged", "--wait", "4", *words, CI=case[0])
+        assert code == 3
+        return bool(re.match("Waiting: logged is held by .*pipeline-41", err))
+
+    with ThreadPoolExecutor(len(cases)) as pool:
+        assert list(pool.map(is_logged, cases)) == [logged for *_, logged in cases]
+
+
 @pytest.mark.parametrize(
     "locale", [{}, {"LC_CTYPE": "POSIX"}, {"LC_CTYPE": "C.UTF-8"}, {"LANG": "C"}], ids=str
 )

@@ -140,7 +140,7 @@ def test_lease_expiry_sends_sigterm(run: Start) -> None:
     code, out, err = running.finish()
     assert (code, out, running.marks()) == (11, "", ["term"])
     assert running.lock_events() == ["released"]
-    assert "--extend" in err
+    assert ("--extend" in err, "SIGKILL" in err) == (True, False)
 
 
 def test_no_process_outlives_the_lease(run: Start) -> None:
@@ -150,7 +150,10 @@ def test_no_process_outlives_the_lease(run: Start) -> None:
     # A busy machine can miss the real margin of 0.2 s, which `test_lease_watch.py` checks without a clock.
     options = {"lease_s": 6, "grace_s": 0.5, "margin_s": 2}
     running = [run("sh", "-c", script, **options) for script in (stubborn, stubborn_child, frozen)]
-    assert [one.finish()[0] for one in running] == [11, 11, 11]
+    results = [one.finish() for one in running]
+    assert [(code, err.count("sent SIGKILL"), "--grace" in err) for code, _, err in results] == [
+        (11, 1, True)
+    ] * 3
     assert running[0].lock_events() == ["released"] * 3
     assert len(running[0].marks()) == 4
     assert not any(alive(int(pid)) for pid in running[0].marks())
@@ -218,9 +221,43 @@ def test_stop_signal_also_stops_background_processes(run: Start) -> None:
     running = run("sh", "-c", f"{stubborn} echo $$ >> $MARK; exec sleep 60", grace_s=0.3)
     until_sync(lambda: len(running.marks()) == 2)
     running.process.send_signal(signal.SIGINT)
-    assert running.finish()[0] == 128 + signal.SIGINT
+    code, _, err = running.finish()
+    assert (code, err.count("sent SIGKILL"), "end of --grace (0.3 s)" in err) == (
+        128 + signal.SIGINT,
+        1,
+        True,
+    )
     assert not any(alive(int(pid)) for pid in running.marks())
     assert running.lock_events() == ["released"]
+
+
+@pytest.mark.parametrize("grace_s", [0, 20])
+def test_job_that_ends_by_itself_or_on_its_signal_causes_no_message(run, grace_s):
+    assert run("sh", "-c", "kill $$", grace_s=grace_s).finish() == (143, "", "")
+    running = run("sh", "-c", "echo ready > $MARK; exec sleep 60", grace_s=grace_s)
+    running.wait_for_mark("ready")
+    running.process.terminate()
+    assert running.finish() == (143, "", "")
+
+
+def test_kill_says_why_the_grace_period_was_cut_short(run):
+    running = run("sh", "-c", "trap '' TERM; exec sleep 60", lease_s=30, grace_s=20, lost_after=2)
+    code, _, err = running.finish()
+    assert (code, "without waiting out --grace (20 s), because the lock" in err) == (11, True)
+
+
+def test_kill_after_the_guards_death_is_reported(run):
+    code, _, err = run("sh", "-c", "sleep 0.2; kill -9 $PPID; exec sleep 60").finish()
+    assert (code, "guard process was killed" in err, "--grace" in err) == (137, True, True)
+
+
+@pytest.mark.parametrize("trap", ["", "trap '' TERM;"], ids=["term", "kill"])
+def test_guard_reports_its_own_kill_if_the_supervisor_is_dead(run, trap):
+    running = run("sh", "-c", f"{trap} echo ready > $MARK; exec sleep 60", grace_s=0.2 if trap else 20)
+    running.wait_for_mark("ready")
+    running.process.kill()
+    err = running.finish()[2]
+    assert ["SIGKILL" in err, "--grace" in err, bool(err)] == [bool(trap)] * 3
 
 
 def test_normal_exit_leaves_background_processes_running(run: Start) -> None:
@@ -331,13 +368,14 @@ def test_command_on_a_terminal_is_stopped_without_proc(tmp_path, script):
 
 def test_max_time_kills_a_command_that_ignores_sigterm(run):
     running = run("sh", "-c", "trap '' TERM; sleep 600 & echo $! > $MARK; wait", max_time_s=2, grace_s=0.2)
-    assert (running.finish()[0], running.lock_events()) == (124, ["released"])
+    code, _, err = running.finish()
+    assert (code, running.lock_events(), "end of --grace" in err) == (124, ["released"], True)
     assert not alive(int(running.marks()[0]))
 
 
 def test_hold_beyond_the_longest_lease_is_extended_and_then_handed_over(run):
     running = run("false", lease_s=2, grace_s=0.2, hold_s=251.5, extends=True)
-    assert running.finish()[0] == 1
+    assert running.finish() == (1, "", "")
     assert (running.lock_events()[0], running.lock_events()[-1]) == ("extended", "final-250")
 
 
@@ -345,4 +383,5 @@ def test_stop_signal_ends_a_hold(run):
     running = run("true", lease_s=2, grace_s=0.2, hold_s=3600, extends=True)
     until_sync(running.lock_events)
     running.process.terminate()
-    assert (running.finish()[0], running.lock_events()[-1]) == (0, "released")
+    code, _, err = running.finish()
+    assert (code, running.lock_events()[-1], "of --hold-at-least left" in err) == (0, "released", True)
