@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, command, on_t
 from tests.support.source_tree import PROJECT
 from tests.support.waiting import until_sync
 from ticketing import TicketBroker
+from ticketing.cli.locking.keeper import _open_descriptors
 
 pytestmark = pytest.mark.process
 
@@ -125,6 +127,11 @@ def test_keeper_has_no_descriptor_of_the_caller_and_survives_the_end_of_its_step
     (keeper,) = processes_of(key)
     assert step.pid not in (os.getsid(keeper), os.getpgid(keeper))
     ticketing.ok("release", key, token.strip())
+
+
+def test_descriptors_are_found_on_a_system_that_does_not_list_them():
+    with mock.patch("os.listdir", side_effect=FileNotFoundError), Path(os.devnull).open() as file:
+        assert {0, 1, 2, file.fileno()} <= _open_descriptors()
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGKILL])
