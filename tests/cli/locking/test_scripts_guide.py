@@ -1,0 +1,256 @@
+"""The samples of docs/guides/scripts.md, against real nodes and PostgreSQL.
+
+Set TICKETING_TESTS_STEP_S to make each step of a pipeline last longer. With 130, a pipeline outlasts the longest lease.
+"""
+
+import asyncio
+import contextlib
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.fencing.samples.published import FENCING, changed, sample
+from tests.support.cli_process import TIMEOUT_S, Ticketing, alive
+from tests.support.cluster import until_queued
+from tests.support.postgres import USER, binaries, postgres  # noqa: F401 - a fixture
+from tests.support.runbook import examples
+from tests.support.waiting import until, until_sync
+
+pytestmark = pytest.mark.process
+
+STEP_S = float(os.environ.get("TICKETING_TESTS_STEP_S", "0"))
+
+
+def blocks(title):
+    return examples("scripts.md", title, "sh")
+
+
+def write_program(path, text):
+    path.write_text(text)
+    path.chmod(0o700)
+
+
+def processes_in(folder):
+    """List the living processes whose working directory is in the folder."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if (process / "cwd").readlink().is_relative_to(folder) and alive(process.name):
+                found.append(int(process.name))
+    return found
+
+
+@pytest.fixture
+def work(tmp_path):
+    """The scripts' directory. Whatever still runs in it ends with the test."""
+    (work := tmp_path / "work").mkdir()
+    yield work
+    for pid in processes_in(work):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def start(standalone, work):
+    """Start a script in `work`, which is also the first entry of its PATH."""
+
+    def start(script, **variables):
+        environment = Ticketing(standalone.config).environment | variables
+        environment["PATH"] = f"{work}:{environment['PATH']}"
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        return subprocess.Popen(
+            ["sh", "-c", script], cwd=work, env=environment, start_new_session=True, **pipes
+        )
+
+    return start
+
+
+def finish(process):
+    out, err = process.communicate(timeout=TIMEOUT_S)
+    return process.returncode, out, err
+
+
+async def test_two_pipelines_take_turns_through_a_leader_kill(make_cluster, work):
+    cluster = make_cluster(3)
+    cluster.start()
+    await cluster.wait_healthy(TIMEOUT_S)
+    environment = Ticketing(cluster.folder / "client.toml").environment | {"CI": "true"}
+    steps = blocks("Hold a lock across a pipeline's steps")
+    (log := work / "log").touch()
+
+    async def pipeline(name):
+        (workspace := work / name).mkdir()
+        for task in ("deploy", "test"):
+            lines = [
+                "#!/bin/sh",
+                f"echo {name} begins {task} >> ../log",
+                f"until [ -e ../killed ]; do sleep 0.1; done; sleep {STEP_S}",
+                f"echo {name} ends {task} >> ../log",
+            ]
+            write_program(workspace / f"{task}.sh", "\n".join(lines))
+        output = ""
+        for step in steps:
+            pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+            process = await asyncio.create_subprocess_shell(
+                step, cwd=workspace, env=environment, start_new_session=True, **pipes
+            )
+            output += (await process.communicate())[0].decode()
+            assert process.returncode == 0, output
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)  # As a runner may, when a step has ended.
+        return output
+
+    async with asyncio.timeout(2 * TIMEOUT_S + 4 * STEP_S), asyncio.TaskGroup() as tasks:
+        first = tasks.create_task(pipeline("a"))
+        await until(log.read_text, "the first deployment", TIMEOUT_S)
+        second = tasks.create_task(pipeline("b"))
+        await until_queued(cluster, "staging", 1)
+        (await cluster.leader()).kill()
+        await until_queued(cluster, "staging", 1)
+        (work / "killed").touch()
+    assert log.read_text().splitlines() == [
+        f"{name} {event} {task}"
+        for name in "ab"
+        for task in ("deploy", "test")
+        for event in ("begins", "ends")
+    ]
+    assert first.result() == "extended\nreleased\n"
+    assert second.result().endswith("extended\nreleased\n")
+    await until(lambda: not processes_in(work), "no process remains", TIMEOUT_S)
+
+
+def test_pipeline_that_has_lost_its_lock_does_not_begin_the_next_step(start, work):
+    for task in ("deploy", "test"):
+        write_program(work / f"{task}.sh", f"echo {task}")
+    deploy, test, release = blocks("Hold a lock across a pipeline's steps")
+    assert finish(start(deploy)) == (0, "deploy\n", "")
+    assert finish(start("ticketing locks revoke staging $(cat staging.token) --reason test --yes"))[0] == 0
+    assert [finish(start(step))[:2] for step in (test, release)] == [(10, "")] * 2
+
+
+class Migration:
+    """The guide's migration, on a price of 5. It stays in its UPDATE while `blocker` has the price locked."""
+
+    def __init__(self, db, blocker, start):
+        self.db, self.blocker, self.start = db, blocker, start
+        self.command, self.script = blocks("Run a migration once")
+
+    def start_replica(self, waiting):
+        """Start a replica, and wait until the database has this many blocked statements."""
+        replica = self.start(f"exec {self.command}")
+        query = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
+        until_sync(lambda: self.db.execute(query).fetchone() == (waiting,))
+        return replica
+
+    def price(self):
+        return self.db.execute("SELECT amount FROM prices").fetchone()[0]
+
+
+@pytest.fixture
+def migration(postgres, start, work, monkeypatch):  # noqa: F811
+    for name, value in {"HOST": postgres.folder, "USER": USER, "DATABASE": postgres.new_database()}.items():
+        monkeypatch.setenv(f"PG{name}", str(value))
+    monkeypatch.setenv("PATH", str(binaries()), prepend=os.pathsep)
+    with psycopg.connect(autocommit=True) as db, psycopg.connect() as blocker:
+        db.execute(sample(FENCING, 'ticketing_marks (key text COLLATE "C"'))
+        db.execute(
+            "CREATE TABLE migrations (name text PRIMARY KEY); CREATE TABLE prices AS SELECT 5 AS amount"
+        )
+        blocker.execute("SELECT FROM prices FOR UPDATE")
+        found = Migration(db, blocker, start)
+        write_program(work / "migrate.sh", found.script)
+        yield found
+
+
+@pytest.mark.parametrize("commit_is_sent", [False, True], ids=["rolled back", "committed"])
+def test_stopped_migration_is_applied_once(migration, work, commit_is_sent):
+    if commit_is_sent:  # As by a tool that sends a whole file at once. psql joins statements at `\;`.
+        script = changed(changed(migration.script, "* 100;", r"* 100\;"), "cents');\n", "cents')\\;\n")
+        write_program(work / "migrate.sh", script)
+    first = migration.start_replica(waiting=1)
+    first.terminate()
+    assert finish(first)[0] == 143
+    second = migration.start_replica(waiting=2)
+    migration.blocker.rollback()
+    assert finish(second) == (0, "already applied\n" if commit_is_sent else "applied\n", "")
+    assert migration.price() == 500
+
+
+def test_frozen_migration_is_rolled_back_and_its_token_is_refused(migration, start):
+    stale = "TICKETING_KEY=migrate TICKETING_FENCING_TOKEN=7 exec ./migrate.sh"
+    frozen = start(stale)
+    query = "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
+    until_sync(lambda: migration.db.execute(query).rowcount)
+    frozen.send_signal(signal.SIGSTOP)
+    second = migration.start_replica(waiting=2)
+    migration.blocker.rollback()
+    assert finish(second) == (0, "applied\n", "")
+    frozen.send_signal(signal.SIGCONT)
+    assert finish(frozen)[0] != 0
+    code, out, err = finish(start(stale))
+    assert (code, out, "a later holder" in err, migration.price()) == (3, "", True, 500)
+
+
+SSH = """#!/bin/sh
+# A host that goes through one state of a reboot for each look at its boot ID.
+while [ "${1#-}" != "$1" ]; do [ "$1" = -o ] && shift; shift; done
+host=$1 state=$(cat "$1" 2>/dev/null || echo up) boots=$(grep -c "$1 reboots" log)
+case "$2 $state" in
+  "sudo up") echo "$host reboots" >> log; echo stopping > "$host"; exit 255 ;;
+  "cat up") echo "$boots" ;;
+  "cat stopping") echo $((boots - 1)); echo down > "$host" ;;
+  "cat down") [ -e power ] && echo booting > "$host"; exit 255 ;;
+  "cat booting") echo "$boots" ;;
+  "systemctl booting") echo up > "$host"; exit 3 ;;
+  "systemctl up") echo "$host serves" >> log ;;
+  "systemctl down") ;;  # The old service, as the look at the boot ID has just left it.
+  *) exit 1 ;;
+esac
+"""
+
+
+def test_two_rolling_reboots_take_down_one_host_at_a_time(start, work):
+    script, loop = blocks("Reboot one host at a time")
+    write_program(work / "reboot-host.sh", changed(script, "sleep 5", "sleep 0.05"))
+    write_program(work / "ssh", SSH)
+    (log := work / "log").touch()
+    web = start(loop)
+    until_sync(log.read_text)
+    other = start(changed(loop, "web-1 web-2", "db-1"), CI="true")
+    assert 'note "web-1"' in other.stderr.readline()
+    (work / "power").touch()
+    assert finish(web)[:2] == (0, "web-1 is back\nweb-2 is back\n")
+    assert finish(other)[:2] == (0, "db-1 is back\n")
+    order = ("web-1", "db-1", "web-2")
+    assert log.read_text().splitlines() == [
+        f"{host} {event}" for host in order for event in ("reboots", "serves")
+    ]
+
+
+TOOL = """
+import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+print("applying", flush=True)
+signal.sigwait({signal.SIGTERM})
+print("interrupted again" if signal.sigtimedwait({signal.SIGTERM}, 0.5) else "saved")
+"""
+
+
+def test_cancelled_tool_gets_one_signal_and_saves_its_state(start, work):
+    write_program(work / "tofu", f"#!/bin/sh\nexec {shlex.join([sys.executable, '-c', TOOL])}")
+    (command,) = blocks("Give a tool time to save its state")
+    step = start(f"exec {command}")
+    assert step.stdout.readline() == "applying\n"
+    step.terminate()
+    assert finish(step) == (0, "saved\n", "")
+
+
+def test_one_script_under_run(start, work):
+    write_program(work / "deploy-and-test.sh", "echo $TICKETING_KEY")
+    assert finish(start(blocks(None)[0])) == (0, "staging\n", "")
