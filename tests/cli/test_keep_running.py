@@ -108,7 +108,7 @@ def test_ctrl_z_without_a_shell_stray_bytes_and_a_small_window(script, words):
             terminal.send_bytes(data)
             terminal.drawn(HEADLINES[words])
         terminal.resize(40, 10)
-        terminal.drawn(HEADLINES[words], *["every 3600 s"] * ("--watch" in words))
+        terminal.drawn(HEADLINES[words])
         assert not Path("code").read_text()
         # A key that arrives while the dashboard takes the terminal back is dropped.
         until_sync(

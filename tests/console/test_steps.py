@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from tests.support.terminal import terminal
 from ticketing.advice import HINT, Selection, cmd
 from ticketing.console import errors, steps
 from ticketing.console.errors import CommandFailed, addressing, say, warn
+from ticketing.console.page.board import Board
 from ticketing.console.result import Result, print_result
 from ticketing.console.text import Cell
 
@@ -30,7 +32,39 @@ def test_finished_steps_stay_with_their_messages():
         work()
     assert "○ Joining" in shown.lines, "a coming step is listed while the first one runs"
     assert shown.steps == ["✓ Preparing", "  The files are ready.", "✓ Joining: it votes"]
-    assert shown.raw.rindex("\x1b[?25h") > shown.raw.rindex("\x1b[?25l"), "the cursor is visible"
+    assert "\x1b[?25l" not in shown.raw, "a signal could leave the cursor hidden"
+
+
+def test_a_shared_terminal_gets_each_piece_of_news_once_and_the_request_last(monkeypatch):
+    clock = Mock(**{"monotonic.return_value": 0})
+    monkeypatch.setattr("ticketing.console.page.board.time", clock)
+    monkeypatch.setattr(Board, "_keep_current", lambda _board: None)
+
+    def at(seconds, status):
+        clock.monotonic.return_value = seconds
+        steps.waiting(status)
+        steps._board.refresh()
+
+    with terminal(shared=True, NO_COLOR="1") as shown, steps.showing(as_json=False):
+        steps.begin("Preparing")
+        steps.begin("Joining")
+        say("the files are ready")
+        steps.request("start the node.")
+        at(1, "9 s left.")
+        at(2, "8 s left.")
+        at(6, "4 s left.")
+        at(20, "4 s left.")
+    assert "\x1b" not in shown.raw
+    assert shown.steps == [
+        "✓ Preparing",
+        "○ Joining",
+        "  The files are ready.",
+        "  9 s left.",
+        "Start the node.",
+        "  4 s left.",
+        "Start the node.",
+        "✓ Joining",
+    ]
 
 
 def test_a_failed_step_keeps_what_it_was_waiting_for():

@@ -15,6 +15,7 @@ from rich.text import Text
 
 from tests.support.cluster import COMMAND, environment
 from ticketing.cli.main import main
+from ticketing.console.ownership import Ownership
 from ticketing.operate import confirm
 
 
@@ -32,11 +33,11 @@ class Shown:
 
     @property
     def steps(self):
-        """The lines that stay after rich has erased each frame, without blank ones and without the times."""
+        """The lines that stay after each frame is erased, without blank ones and without the times."""
         screen = []
         for line in self.raw.split("\n"):
-            del screen[len(screen) - line.count("\x1b[1A") :]
-            screen.append(Text.from_ansi(line.rpartition("\x1b[2K")[2]).plain)
+            del screen[len(screen) - sum(map(int, re.findall(r"\x1b\[(\d+)A", line))) :]
+            screen.append(Text.from_ansi(line.rpartition("\x1b[J")[2]).plain)
         return [re.sub(r" \(\d[\d.ms]*\)$", "", line) for line in screen if line]
 
 
@@ -54,7 +55,8 @@ def read_until_closed(screen):
 
 
 @contextlib.contextmanager
-def terminal(columns=80, **variables):
+def terminal(columns=80, *, shared=False, **variables):
+    """Unless it is `shared`, code in this process takes the terminal for its own."""
     screen, device = os.openpty()
     termios.tcsetwinsize(device, (24, columns))
     shown, chunks = Shown(), []
@@ -68,6 +70,7 @@ def terminal(columns=80, **variables):
             contextlib.redirect_stderr(stream),
             mock.patch.dict(os.environ, usual | variables),
             mock.patch.object(confirm, "_named", False),
+            mock.patch.object(Ownership, "is_exclusive", return_value=not shared),
         ):
             yield shown
     finally:
@@ -84,7 +87,7 @@ def on_terminal(*words, columns=80, **variables):
 
 
 def process_on_terminal(*words, folder, columns=80):
-    """Like `on_terminal`, but in a process of its own, whose standard input is empty."""
+    """Like `on_terminal`, but in a process of its own, whose standard input is empty. It must share the terminal."""
     with terminal(columns) as shown:
         streams = {"stdin": subprocess.DEVNULL, "stdout": sys.stdout, "stderr": sys.stdout}
         shown.code = subprocess.call([*COMMAND, *words], cwd=folder, env=environment(), timeout=60, **streams)

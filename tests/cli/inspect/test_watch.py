@@ -1,12 +1,11 @@
 """`--watch` and `--interval`."""
 
 import json
-import sys
 from unittest.mock import Mock
 
 import pytest
 
-from tests.support.terminal import on_terminal, terminal
+from tests.support.terminal import Shown, on_terminal, terminal
 from ticketing.admin.errors import AdminError
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
@@ -32,22 +31,30 @@ def test_watch_prints_json_lines_through_an_outage_and_stops_on_a_permanent_erro
     assert err == "error: electing\n"
 
 
-@pytest.mark.parametrize(
-    ("terminal", "no_color", "cleared"), [(True, "", True), (True, "1", False), (False, "", False)]
-)
-def test_only_a_terminal_is_cleared(capsys, monkeypatch, terminal, no_color, cleared):
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
-    monkeypatch.setenv("NO_COLOR", no_color)
-    monkeypatch.setenv("TERM", "xterm")
+def watch_once():
+    fetch = Mock(side_effect=[Result({}, "text"), KeyboardInterrupt])
     with pytest.raises(KeyboardInterrupt):
-        repeat(
-            Context(Invocation.split([]), "text"),
-            Mock(side_effect=[Result({}, "text"), KeyboardInterrupt]),
-            0,
-        )
-    out = capsys.readouterr().out
-    assert ("\x1b" in out) is cleared
-    assert out.rstrip().endswith("text"), "a report stays until the next one has arrived"
+        repeat(Context(Invocation.split([]), "text"), fetch, 0)
+
+
+def last_screen(shown):
+    return Shown(shown.raw.rpartition("\x1b[2J")[2]).lines
+
+
+@pytest.mark.parametrize(
+    ("shared", "no_color", "cleared"), [(False, "", True), (False, "1", False), (True, "", False)]
+)
+def test_only_a_terminal_of_its_own_is_cleared(shared, no_color, cleared):
+    with terminal(shared=shared, NO_COLOR=no_color) as shown:
+        watch_once()
+    assert ("\x1b" in shown.raw) is cleared
+    assert shown.raw.startswith("\n" * 24) is cleared, "what the screen showed moves into the scrollback"
+    assert shown.raw.rstrip().endswith("text"), "a report stays until the next one has arrived"
+
+
+def test_a_pipe_gets_one_report_after_another(capsys):
+    watch_once()
+    assert capsys.readouterr().out == "text\n\n"
 
 
 def test_interval_accepts_units():
@@ -73,7 +80,7 @@ def test_a_long_page_keeps_its_start_and_its_warnings_on_the_screen(count, last)
     result = Result({}, (), notes=[warning("stale")], page=[f"line {n}" for n in range(count)])
     with terminal(LINES="8") as shown, pytest.raises(KeyboardInterrupt):
         repeat(Context(Invocation.split([]), "text"), Mock(side_effect=[result, KeyboardInterrupt]), 0)
-    assert shown.lines[1:] == ["line 0", "line 1", "line 2", "line 3", last, "warning: stale"]
+    assert last_screen(shown)[1:] == ["line 0", "line 1", "line 2", "line 3", last, "warning: stale"]
 
 
 def test_a_long_history_keeps_its_newest_events_on_the_screen(fake_admin, monkeypatch):
@@ -83,7 +90,7 @@ def test_a_long_history_keeps_its_newest_events_on_the_screen(fake_admin, monkey
     fake_admin.fallback = {"events": events}
     clock = Mock(**{"monotonic.side_effect": KeyboardInterrupt})  # It ends the pause after the first page.
     monkeypatch.setattr("ticketing.cli.watch.time", clock)
-    lines = on_terminal("locks", "history", "--watch", LINES="10").lines
+    lines = last_screen(on_terminal("locks", "history", "--watch", LINES="10"))
     assert len(lines) <= 10
     assert lines[1].endswith("enlarge the window")
     assert "seat-15" in "".join(lines)

@@ -45,26 +45,30 @@ def last_line(screen):
     return screen.rstrip().removesuffix("shell>").rstrip().splitlines()[-1].strip()
 
 
-def test_four_commands_and_one_enter_show_a_lock_in_top(cluster):
+@pytest.mark.parametrize("wrapper", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_four_commands_and_one_enter_show_a_lock_in_top(cluster, wrapper):
+    # Like `uv run`, this shell stays in the foreground as the command's parent, so the command only appends.
+    start = shlex.join(["sh", "-c", 'trap : INT; "$@"; exit', "sh", *command()]) if wrapper else "ticketing"
     shutil.rmtree(cluster.path)
     with shell(cluster) as first, shell(cluster) as second:
         assert (
             last_line(run(first, f"ticketing init --nodes 3 --client-port {free_client_port(3)}"))
             == START_ALL
         )
-        first.press("clear; ticketing node start", "Enter")
-        assert last_line(first.drawn("Cluster state:", QUESTION)) == QUESTION
+        first.press(f"clear; {start} node start", "Enter")
+        until_sync(lambda: last_line(first.drawn("Cluster state:", QUESTION)) == QUESTION, "it asks")
         first.press(ACQUIRE, "Enter")
         until_sync(lambda: last_line(first.drawn("was not run")) == QUESTION, "the question is asked again")
         first.press("Enter")
-        assert last_line(first.drawn("another terminal", "take a lock")) == ACQUIRE
+        until_sync(lambda: last_line(first.drawn("another terminal", "take a lock")) == ACQUIRE, "it serves")
 
         run(second, ACQUIRE)
         second.press("clear; ticketing top", "Enter")
         second.drawn("1 held", "│key ")
 
         first.press("C-c")
-        screen = first.drawn("Stopped node-1, node-2 and node-3.", "shell>", without="take a lock")
+        outdated = None if wrapper else "take a lock"
+        screen = first.drawn("Stopped node-1, node-2 and node-3.", "shell>", without=outdated)
         assert "SIGINT" not in screen
         assert cluster.pids() == [None] * 3
 

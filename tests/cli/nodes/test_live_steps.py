@@ -36,4 +36,4 @@ def test_each_long_command_names_the_cluster_and_leaves_its_finished_steps(clust
         lines = show(command)
         assert (lines[0], lines[-1]) == (f"Cluster: {cluster.path.resolve()}", f"✓ {verdict}")
         assert f"✓ {step}" in lines
-        assert [line for line in lines if line[0] in "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏○"] == [], "no frame stays"
+        assert [line for line in lines if line[0] in "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"] == [], "a shared terminal gets no frame"
