@@ -100,6 +100,25 @@ def test_completion_uses_the_configuration_on_the_line(complete, monkeypatch):
     assert complete("acquire --config cluster ev") == ["event:7"]
 
 
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("acquire --config ~/cluster ev", "event:7"),
+        ("--config ~/cluster acquire ev", "event:7"),
+        ("release --config ~/cluster/client.toml stock/1 ", "77"),
+        ("locks show --admin-config ~/cluster/admin.toml ev", "event:7"),
+        ("node stop --config=~/cluster node-2", "node-2"),
+        ("resize --dir ~/cluster --remove node-2", "node-2"),
+        ("node replace --config ~/cluster --node node-2", "node-2"),
+        ("acquire --config ~no-such-user/cluster ev", ""),
+    ],
+)
+def test_a_path_on_the_line_may_begin_with_a_tilde(complete, monkeypatch, tmp_path, line, expected):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir("..")
+    assert complete(line) == expected.split()
+
+
 def test_an_unavailable_cluster_gives_no_candidates(complete, fake_admin):
     fake_admin.on("GET", "/v1/locks", error(500, "internal", "oops"))
     assert complete("acquire st") == []
@@ -136,3 +155,28 @@ def test_tab_in_a_real_shell_inserts_exactly_the_key(shell):
         for typed, key in keys.items():
             terminal.press(f"ticketing acquire {typed}", "Tab", "C-a", "printf '<%s>' ", "Enter")
             terminal.drawn(f"<acquire><{key}>")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shell", SHELLS)
+def test_tab_in_a_real_shell_works_with_paths_from_the_home_directory(shell, monkeypatch, tmp_path):
+    if not shutil.which(shell):
+        missing(f"completion tests need {shell}")
+    options, load = SHELLS[shell]
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/ticketing").symlink_to(shutil.which("ticketing"))
+    monkeypatch.chdir("/")
+    load = load.replace("ticketing", "~/bin/ticketing")
+    lines = {
+        "acquire --config ~/cluster ev": "<event:7>",
+        "locks show --admin-config ~/cluster/admin.toml mail": "<mail:a@b.example>",
+        "status --config ~/cluster/adm": "admin.toml>",
+    }
+    variables = {"HISTFILE": "", "HOME": str(tmp_path), "PATH": os.defpath}
+    with window(f"exec {shutil.which(shell)} {options}", **variables) as terminal:
+        terminal.resize(250, 24)
+        terminal.press(f"{load}; printf '<%s>' loaded", "Enter")
+        terminal.drawn("<loaded>")
+        for typed, completed in lines.items():
+            terminal.press(f"~/bin/ticketing {typed}", "Tab", "C-a", "printf '<%s>' ", "Enter")
+            terminal.drawn(completed)
