@@ -168,6 +168,17 @@ def test_a_wider_window_and_a_wrong_columns_variable_erase_nothing_above():
 
 
 @slow
+def test_watch_redraws_at_once_when_the_window_is_resized():
+    Path("display.py").write_text(DISPLAY.replace("__next__, 0.2)", "__next__, 3600)"))
+    with window() as terminal:
+        terminal.press("sh display watch", "Enter")
+        terminal.drawn("state 1")
+        want(2)
+        terminal.resize(40, 10)
+        terminal.drawn("every 3600 s", "state 2", without="state 1")
+
+
+@slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has both")
 def test_ps_lists_the_same_processes_as_proc():
     if not shutil.which("ps"):
