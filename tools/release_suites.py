@@ -6,6 +6,9 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+SEARCHED = "tests/sim/searched.json"
+"""The seeds that releases have tried. `new-seeds` starts after them, and adds its own."""
+
 
 class Suite(NamedTuple):
     """One command whose result is recorded."""
@@ -14,17 +17,14 @@ class Suite(NamedTuple):
     minutes: float
     """An estimate for two slow cores. A run with a time limit starts only the suites that fit."""
     inputs: str
-    """The git pathspecs of the files that can change the result, apart from `pages`."""
+    """The git pathspecs of the files that can change the result, apart from `pages` and `samples`."""
     command: str
     needs: str = ""
     """The programs that the command does not install itself, and `root` if it needs that."""
     pages: str = ""
     """The git pathspecs of the pages that the suite reads. In `inputs`, an exclusion would override them."""
-
-    @property
-    def pathspecs(self) -> list[list[str]]:
-        """The lists that select the suite's files. Each needs its own call of git."""
-        return [each.split() for each in (self.inputs, self.pages) if each]
+    samples: str = ""
+    """Like `pages`, but only their code blocks count. `ci` checks the prose."""
 
 
 # Most inputs list what does not matter, so that a new file counts until somebody says otherwise.
@@ -38,7 +38,7 @@ _LAB = (
 )
 _SPIN = "tests/sim/spin tests/support Makefile"
 
-_EVERY_PAGE = "*.md docs design benchmarks/tables"
+_EVERY_PAGE = "*.md docs design benchmarks/tables :!docs/images"
 _FIRST_STEPS = "README.md docs/getting-started.md"
 _RUST_GUIDE = "clients/rust/README.md"  # The crate includes it as its documentation.
 # Every stage builds the crate and loads each conftest.py, and TypeScript's reads its guide.
@@ -53,13 +53,14 @@ _KUBERNETES_PAGES = "docs/operations/kubernetes.md docs/reference/kubernetes.md"
 
 _TOOLCHAINS = "root micromamba cc cargo npm go mvn"
 _EXHAUSTIVE = ".ci/install-packages && make test-exhaustive TESTS="
+_SEARCH = f"-m tests.sim.search --minutes 60 --ranges {SEARCHED}"
 _UPGRADE = "tests/deploy/lab/test_compose_upgrade.py"
 _WORKERS = "tests/deploy/lab/kubernetes/test_workers.py"
 
 
 def _lab(name: str, minutes: int, make: str, pages: str = "") -> Suite:
-    """The lab builds the package, which contains the README, and installs it as set-up.md says."""
-    pages = f"README.md docs/operations/set-up.md {pages}"
+    """The lab installs the package as set-up.md says."""
+    pages = f"docs/operations/set-up.md {pages}"
     return Suite(name, minutes, _LAB, f"make {make}", "root micromamba", pages)
 
 
@@ -70,17 +71,17 @@ def _released(part: str, minutes: int, needs: str = "root micromamba cc") -> Sui
     return Suite(f"released-{part}", minutes, _CODE, command, needs)
 
 
-def _exhaustive(stage: str, minutes: int, options: str = "", pages: str = _STAGE_PAGES) -> Suite:
+def _exhaustive(stage: str, minutes: int, options: str = "", samples: str = _STAGE_PAGES) -> Suite:
     """Each stage runs alone, so that no other cluster delays the tests with real deadlines."""
     command = f"make build-libraries && {_EXHAUSTIVE}'--stage={stage} {options}'"
-    return Suite(f"exhaustive-{stage}", minutes, _ALL, command, _TOOLCHAINS, pages)
+    return Suite(f"exhaustive-{stage}", minutes, _ALL, command, _TOOLCHAINS, samples=samples)
 
 
 def _runtime(name: str) -> Suite:
-    """Each Python runs `make test`, which checks every page. The other runtimes run one library's tests."""
-    pages = {"python": _EVERY_PAGE, "rust": _RUST_GUIDE}.get(name.partition("-")[0], "")
+    """Each Python runs `make test`, which runs many samples. The other runtimes run one library's tests."""
+    samples = {"python": _EVERY_PAGE, "rust": _RUST_GUIDE}.get(name.partition("-")[0], "")
     command = f".ci/install-packages && make test-on-{name}"
-    return Suite(name, 10, _ALL, command, "root micromamba cc mvn", pages)
+    return Suite(name, 10, _ALL, command, "root micromamba cc mvn", samples=samples)
 
 
 def _runtimes() -> list[Suite]:
@@ -103,13 +104,14 @@ SUITES = [
     Suite("ci", 55, ".", ".ci/run", _TOOLCHAINS),
     Suite("compiled", 30, _NODE, ".ci/install-packages && make test-compiled", "root cc"),
     Suite("simulator", 15, _NODE, f"{_EXHAUSTIVE}'tests/sim --ignore=tests/sim/spin'", "root"),
+    Suite("new-seeds", 62, _NODE, f"make .venv/.installed VENV=.venv && .venv/bin/python {_SEARCH}"),
     Suite("models", 6, _SPIN, f"{_EXHAUSTIVE}tests/sim/spin", "root"),
     Suite("mutants-match", 1, _CODE, "make check-mutants"),
-    Suite("scale", 15, f"{_ALL} :!examples", "make test-scale", "npm go mvn"),
+    Suite("scale", 20, f"{_ALL} :!examples", "make test-scale", "npm go mvn"),
     _exhaustive("virtual", 10, "--ignore=tests/sim"),
     _exhaustive("deadlines", 15, "--numprocesses=1"),
-    # This stage imports the tests of the manual, and many of them read their pages at import.
-    _exhaustive("rest", 35, pages=f"{_EVERY_PAGE} :!CHANGELOG.md"),
+    # This stage imports the tests of the manual, and many of them take their cases from its samples.
+    _exhaustive("rest", 35, samples=f"{_EVERY_PAGE} :!CHANGELOG.md"),
     _lab("systemd-and-compose", 25, f"test-deploy TESTS='tests/deploy/lab --ignore={_UPGRADE}'", _HOST_PAGES),
     _lab("compose-upgrade", 20, f"test-deploy TESTS={_UPGRADE}", _COMPOSE_PAGE),
     _lab(

@@ -12,12 +12,12 @@ import pytest
 
 from tests.support.cluster import environment
 from tests.support.source_tree import PROJECT
-from tools.release_check import RECORD
-from tools.release_suites import SUITES
+from tools.release_record import RECORD
+from tools.release_suites import SEARCHED, SUITES
 
 pytestmark = pytest.mark.slow
 
-PROGRAM = "from tools.release_check import *; sys.exit(main([Suite(*each) for each in {!r}]))"
+PROGRAM = "from tools.release_check import *; sys.exit(main([Suite(*each) for each in {!r}], {!r}))"
 FIRST, SECOND = ("first", 0, "a", "echo ran first"), ("second", 0, ".", "echo ran second")
 HANGS = ("hangs", 0, "b", 'echo ran hangs; [ -z "$HANG" ] || exec sleep 600')
 
@@ -43,9 +43,17 @@ def repository(tmp_path, monkeypatch):
     return folder
 
 
-def start(suites, *words, **variables):
-    command = [sys.executable, "-c", PROGRAM.format(suites), *words]
-    return subprocess.Popen(command, env=environment(**variables), stdout=subprocess.PIPE, text=True)
+def change(path, text="changed"):
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    Path(path).write_text(text)
+    commit()
+
+
+def start(suites, *words, release="1.0.0", **variables):
+    command = [sys.executable, "-c", PROGRAM.format(suites, release), *words]
+    return subprocess.Popen(
+        command, env=environment(**variables), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
 
 
 def check(suites, *words, says="", **variables):
@@ -74,6 +82,108 @@ def test_a_listed_page_counts_although_the_inputs_exclude_it(repository: Path) -
     assert check(suites, says="reads cannot run: commit") == (1, [])
     commit()
     assert check(suites) == (0, ["reads"])
+
+
+def test_a_suite_that_runs_a_pages_samples_does_not_depend_on_its_prose():
+    suites = [("runs", 0, ". :!*.md", "echo ran runs", "", "", "*.md")]
+    page = "{}\n\n```sh\n{}\n```\n\n{}\n\n    {}\n\n1. Step\n   ```\n   {}\n   ```\n"
+    parts = ["prose", "fenced", "more prose", "indented", "in a list"]
+    change("page.md", page.format(*parts))
+    assert check(suites) == (0, ["runs"])
+    for place, is_sample in enumerate([False, True, False, True, True]):
+        parts[place] += " changed"
+        change("page.md", page.format(*parts))
+        assert check(suites) == (0, ["runs"] if is_sample else []), parts[place]
+
+
+def test_the_ranges_of_new_seeds_void_no_result():
+    Path(SEARCHED).parent.mkdir()
+    suites = [SECOND, ("searches", 0, ".", f"echo ran searches; echo 1000 >>{SEARCHED}")]
+    assert check(suites) == (0, ["second", "searches"])
+    commit()
+    assert check(suites) == (0, [])
+
+
+def test_the_record_counts_the_attempts_of_one_release():
+    suites = [("flaky", 0, "a", '[ "$LUCKY" ]')]
+    check(suites)
+    check(suites, "--only", "flaky")
+    assert check(suites, "--only", "flaky", LUCKY="1", says="flaky passed (2 of 3 attempts failed)")[0] == 0
+    change("a")
+    assert check(suites, LUCKY="1", says="flaky passed (2 of 4 attempts failed)")[0] == 0
+    change("a", "the next release")
+    assert check(suites, LUCKY="1", release="1.1.0", says="flaky passed 1 of 1 suites")[0] == 0
+
+
+class TestCarrying:
+    NAMES = ("ci", "released-commands", "kubernetes", "simulator")
+    SUITES = tuple((name, 0, ". :!*.md", f"echo ran {name}", "", f"{name}.md") for name in NAMES)
+    DASHBOARD = "ticketing/tui/help.py"
+
+    def carry(self, revision="HEAD", *words, **options):
+        return check(self.SUITES, "--carry", revision, "--reason", "one word of help", *words, **options)
+
+    def test_only_ci_and_the_suites_of_the_area_run_again(self):
+        check(self.SUITES)
+        change(self.DASHBOARD)
+        head = subprocess.check_output(["git", "rev-parse", "--short=12", "HEAD"], text=True).strip()
+        assert self.carry(says=f"kubernetes passed carried over {head}: one word of help") == (1, [])
+        assert check(self.SUITES) == (0, ["ci", "released-commands"])
+        carried = {name: entry.get("carried") for name, entry in json.loads(RECORD.read_text()).items()}
+        over = [{"commit": head, "reason": "one word of help"}]
+        assert carried == {"ci": None, "released-commands": None, "kubernetes": over, "simulator": over}
+
+    def test_each_commit_needs_its_own_carry(self):
+        check(self.SUITES)
+        change(self.DASHBOARD)
+        change(self.DASHBOARD, "again")
+        self.carry(says="No result was carried")
+        self.carry("HEAD^", says="0 of 4 suites have passed")
+        self.carry("HEAD", "--only", "simulator")
+        assert check(self.SUITES) == (0, ["ci", "released-commands", "kubernetes"])
+        assert len(json.loads(RECORD.read_text())["simulator"]["carried"]) == 2
+
+    def test_a_repair_that_also_changes_raft_carries_nothing(self):
+        check(self.SUITES)
+        Path("ticketing/raft").mkdir(parents=True)
+        Path("ticketing/raft/core.py").touch()
+        change(self.DASHBOARD)
+        self.carry(says="No result was carried")
+        assert check(self.SUITES) == (0, list(self.NAMES))
+
+    def test_a_suite_sees_its_own_page(self):
+        check(self.SUITES)
+        Path("kubernetes.md").touch()
+        change(self.DASHBOARD)
+        self.carry()
+        assert check(self.SUITES) == (0, ["ci", "released-commands", "kubernetes"])
+
+    def test_every_suite_must_have_passed_for_this_release(self):
+        check(self.SUITES, release="0.9.0")
+        change("a")
+        check(self.SUITES, "--only", "ci", "released-commands", "kubernetes")
+        change(self.DASHBOARD)
+        self.carry(says="have not passed for 1.0.0 yet: simulator.")
+        assert "carried" not in RECORD.read_text()
+
+    def test_a_failure_is_not_carried(self):
+        suites = [("simulator", 0, ".", 'echo ran simulator; [ -z "$FAIL" ]')]
+        check(suites)
+        check(suites, "--only", "simulator", FAIL="1")
+        change(self.DASHBOARD)
+        check(suites, "--carry", "HEAD", "--reason", "help", says="No result was carried")
+        assert check(suites) == (0, ["simulator"])
+
+    def test_a_missing_reason_or_an_unknown_commit_changes_nothing(self):
+        check(self.SUITES)
+        change(self.DASHBOARD)
+        before = RECORD.read_text()
+        assert check(
+            self.SUITES, "--carry", "HEAD", "--reason", " ", says="needs its commit and a reason"
+        ) == (2, [])
+        assert check(self.SUITES, "--reason", "help", says="needs its commit and a reason") == (2, [])
+        assert self.carry("absent", says="Name a commit from `git log`") == (1, [])
+        assert RECORD.read_text() == before
 
 
 def test_a_killed_check_continues_in_a_fresh_clone(tmp_path, monkeypatch):

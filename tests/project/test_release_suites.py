@@ -1,4 +1,4 @@
-"""A changed page voids the results of the release suites that read it."""
+"""A changed page voids the results of the release suites that read it, and a repair those that can see it."""
 
 import functools
 import re
@@ -10,12 +10,14 @@ import pytest
 from tests.support.needs import missing
 from tests.support.source_tree import PROJECT
 from tests.support.suites import stages_of
+from tools.release_areas import AREAS, sees
 from tools.release_suites import SUITES, Suite
 
 TESTS = PROJECT / "tests"
 SOURCES = {
     "compiled": "protocol raft locks node server processes/e2e project/compiled",
     "simulator": "sim",
+    "new-seeds": "sim",
     "models": "sim/spin",
     "mutants-match": "processes/chaos/mutants.py conformance/mutants.py",
     "systemd-and-compose": "deploy/lab/*.py",
@@ -41,8 +43,12 @@ def tracked(*pathspecs: str) -> set[str]:
     return set(subprocess.check_output(command, cwd=PROJECT, text=True).splitlines())
 
 
+def prose_voids(page: str, suite: Suite) -> bool:
+    return any(page in tracked(*paths.split()) for paths in (suite.inputs, suite.pages) if paths)
+
+
 def voids(page: str, suite: Suite) -> bool:
-    return any(page in tracked(*paths) for paths in suite.pathspecs)
+    return prose_voids(page, suite) or bool(suite.samples and page in tracked(*suite.samples.split()))
 
 
 @functools.cache
@@ -94,14 +100,37 @@ def sources(suite: Suite) -> set[Path]:
         ("clients/rust/README.md", ["exhaustive-virtual", "exhaustive-deadlines", "rust"]),
     ],
 )
-def test_a_page_voids_only_its_readers(page: str, others: list[str]) -> None:
+def test_a_sample_voids_only_the_readers_of_its_page(page: str, others: list[str]) -> None:
     readers = {"ci", "exhaustive-rest", "python", *others}
     expected = [suite.name for suite in SUITES if re.sub(r"-[\d.]+$", "", suite.name) in readers]
     assert [suite.name for suite in SUITES if voids(page, suite)] == expected
 
 
+def test_a_typo_in_the_readme_costs_under_twenty_minutes_beyond_ci() -> None:
+    voided = [suite for suite in SUITES if prose_voids("README.md", suite) and suite.name != "ci"]
+    assert [suite.name for suite in voided] == ["imitated-mac", "wine", "oldest-dependencies"]
+    assert sum(suite.minutes for suite in voided) < 20
+
+
+def test_raft_the_lock_table_recovery_and_the_stored_formats_carry_nothing() -> None:
+    folders = ("raft", "locks", "node", "server", "protocol", "config", "inputs")
+    sources = tracked(*(f"ticketing/{folder}/*.py" for folder in folders))
+    writes = re.compile(r"import tomli_w|from ticketing\.durable import")
+    sources |= {path for path in tracked("ticketing/*.py") if writes.search((PROJECT / path).read_text())}
+    assert [path for path in sources if not all(sees(suite.name, [path]) for suite in SUITES)] == []
+
+
+def test_the_areas_name_files_and_suites_that_exist() -> None:
+    for patterns, suites in AREAS.items():
+        assert [pattern for pattern in patterns.split() if not tracked(pattern)] == []
+        for name in re.findall(r"(?:[^|(]|\([^)]*\))+", suites):
+            assert any(re.fullmatch(name, suite.name) for suite in SUITES), name
+
+
 def test_every_listed_page_exists() -> None:
-    listed = {page.removeprefix(":!") for suite in SUITES for page in suite.pages.split()}
+    listed = {
+        page.removeprefix(":!") for suite in SUITES for page in f"{suite.pages} {suite.samples}".split()
+    }
     assert [page for page in listed if not any(PROJECT.glob(page))] == []
 
 
