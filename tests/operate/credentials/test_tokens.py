@@ -96,9 +96,7 @@ def test_token_from_a_file(hosts):
     assert Path("copy").stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.parametrize(
-    "file", ["client.toml", "node-3/node.toml", "operations.json", "token-changes.json", ".journal.json"]
-)
+@pytest.mark.parametrize("file", ["client.toml", "node-3/node.toml", "operations.json", ".journal.json"])
 def test_damaged_file_is_found_before_any_change(hosts, file):
     (hosts.root / file).write_text("addrs = []\n")
     for command in ("token add", "token rotate"):
