@@ -12,7 +12,7 @@
     <dependency>
       <groupId>ticketing</groupId>
       <artifactId>ticketing-client</artifactId>
-      <version>1.9.0</version>
+      <version>1.10.0</version>
     </dependency>
   </dependencies>
 </project>

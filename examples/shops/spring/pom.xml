@@ -13,7 +13,7 @@
     <dependency>
       <groupId>ticketing</groupId>
       <artifactId>ticketing-spring</artifactId>
-      <version>1.9.0</version>
+      <version>1.10.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
