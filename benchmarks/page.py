@@ -99,6 +99,12 @@ def run_facts(results: Results) -> str:
     return markdown(["Run", "Parts"], [[run, ", ".join(names)] for run, names in parts.items()])
 
 
+def measured_on(results: Results, *parts: str) -> str:
+    """Name the runs of these parts, for a page whose figures depend on the machine."""
+    runs = dict.fromkeys(run for part, run in results.content["finished"].items() if part in parts)
+    return fill(f"Measured on {', and on '.join(runs)}.") if runs else NOT_MEASURED
+
+
 def versions(results: Results, *, native: bool) -> str:
     languages = {language.name for language in LANGUAGES}
     found = (text for name, text in results.versions.items() if native == (name in languages))
@@ -138,9 +144,11 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "failover": failovers,
     "leader-cpu": capacity.measured_table,
     "capacity": capacity.derived_table,
+    "capacity-run": lambda results: measured_on(results, capacity.PART),
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "balancers": lambda results: figures(results, "balancers"),
     "sizing": lambda results: figures(results, "sizing", "permit_sizing"),
+    "sizing-run": lambda results: measured_on(results, "sizing", "permit_sizing"),
     "startup": lambda results: figures(results, "startup"),
     SPEED: partial(throughput, part=SPEED),
     **rush.BY_PART,
