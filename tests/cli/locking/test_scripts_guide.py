@@ -134,6 +134,15 @@ def test_pipeline_that_has_lost_its_lock_does_not_begin_the_next_step(start, wor
     assert [finish(start(step))[:2] for step in (test, release)] == [(10, "")] * 2
 
 
+def test_last_step_does_nothing_if_the_first_got_no_lock(start):
+    deploy, _, release = blocks("Hold a lock across a pipeline's steps")
+    assert finish(start(release)) == (0, "", "")
+    code, token, _ = finish(start("ticketing acquire staging --lease 250"))
+    assert (code, finish(start(changed(deploy, "--wait 1h", "--wait 0")))[0]) == (0, 3)
+    assert finish(start(release)) == (0, "", "")
+    assert finish(start(f"ticketing release staging {token}"))[0] == 0
+
+
 class Migration:
     """The guide's migration, on a price of 5. It stays in its UPDATE while `blocker` has the price locked."""
 
