@@ -1,12 +1,15 @@
-"""A job under `ticketing run` still gets the signals and the locale that version 1.3 gave it."""
+"""A job under `ticketing run` still gets the signals and the locale of version 1.3, and its caller the same output."""
 
 import os
 import subprocess
 import sys
+import time
 
 import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, command
+from tests.support.waiting import until_sync
+from ticketing import TicketBroker
 
 WORKER = """
 import os, signal
@@ -42,6 +45,33 @@ def test_a_nested_job_with_a_clean_environment_gets_one_sigterm(ticketing_node, 
             assert process.communicate(timeout=3 * TIMEOUT_S)[0] == "TERM\n"
         finally:
             process.kill()
+
+
+READERS_OF_STDERR = {
+    "variable": 'version=$("$@" echo 1.2.3 2>&1); echo "$version"',
+    "file": '"$@" echo 1.2.3 > version.txt 2>&1; cat version.txt',
+    "only stderr": """version=$("$@" sh -c 'echo 1.2.3 >&2' 2>&1 > /dev/null); echo "$version" """,
+    "no warnings": '"$@" echo 1.2.3 2> warnings.txt; test ! -s warnings.txt',
+}
+
+
+@pytest.mark.process
+def test_scripts_in_ci_read_only_their_jobs_output_after_a_wait(ticketing_node, tmp_path):
+    key, ticketing = tmp_path.name, Ticketing(ticketing_node.config)
+    run = command("run", key, "--wait", "1m", "--")
+    options = {"env": ticketing.environment | {"CI": "true"}, "cwd": tmp_path, "stdout": subprocess.PIPE}
+    with TicketBroker.from_config(ticketing_node.config) as broker:
+        with broker.acquire_sync(key, wait=5, lease=60, min_work_budget=0):
+            scripts = {
+                name: subprocess.Popen(["sh", "-ec", script, "sh", *run], text=True, **options)
+                for name, script in READERS_OF_STDERR.items()
+            }
+            until_sync(lambda: broker.inspect_sync(key).waiting == len(scripts))
+            time.sleep(1.5)  # On a terminal, `run` names the holder after a second.
+        found = {
+            name: (each.communicate(timeout=TIMEOUT_S)[0], each.returncode) for name, each in scripts.items()
+        }
+    assert found == dict.fromkeys(scripts, ("1.2.3\n", 0))
 
 
 WITHOUT_PROC = """
