@@ -144,7 +144,8 @@ def test_signal_during_the_wait_leaves_nothing_behind(ticketing, key, inspect, r
         -number if number in (signal.SIGINT, signal.SIGKILL) else 128 + number,
         "",
     )
-    assert number == signal.SIGKILL or err == f"error: received {number.name} while waiting for the lock\n"
+    cause = "the command was killed" if number == signal.SIGKILL else f"received {number.name}"
+    assert err == f"error: {cause} while waiting for the lock\n"
     until_gone(key)
     until_sync(lambda: not inspect().waiting)
     rival()
