@@ -9,10 +9,16 @@ _HELP = f"""Acquire a lock and print its fencing token.
 
 The lock stays held until you release it or its lease expires.
 
-To hold it across the steps of a pipeline, add --extend and --max-time. The command prints the token and returns, and a
-background process extends the lease until the lock is released or lost, or --max-time is over. Pass the token to the
-later steps. Start each with {cmd.EXTEND("KEY", "TOKEN")!s}, which exits with 10 if the lock has been lost. End with
-{cmd.RELEASE("KEY", "TOKEN")!s}, also after a failed step.
+To hold it across the steps of a pipeline, add --extend and --max-time. The command prints the fencing token and
+returns, and a background process extends the lease. Nothing stops a step that has begun if the lock is lost, and a
+runner can end that process with its container, so prefer one script under `ticketing run`.
+
+Pass the fencing token to the later steps. Start each with {cmd.EXTEND("KEY", "TOKEN")!s}, which exits with 10 if the
+lock has been lost. Success shows that the lock has lasted until now, not that the background process is alive.
+
+Put {cmd.RELEASE("KEY", "TOKEN")!s} in a step that always runs, even after a failure or a cancellation. Otherwise the
+key stays blocked until --max-time is over, or an operator uses `ticketing locks revoke`. The background process exits
+within a third of the lease after the release.
 
 With `-- CMD`, run CMD under the lock and release it afterwards. CMD is stopped before the lease expires, so a longer
 job needs --extend or `ticketing run`.
