@@ -366,10 +366,12 @@ def test_waiting_command_names_the_holder_and_its_note_without_admin_access(tick
 def test_waiting_step_names_the_holder_in_a_pipeline_but_not_under_cron(ticketing):
     ticketing.ok("acquire", "logged", "--lease", "4m", "--note", "pipeline-41")
     cases = [
+        ("true", "run -- true", True),
         ("true", "acquire --extend --max-time 1", True),
-        ("false", "acquire --extend --max-time 1", False),
-        ("", "acquire --extend --max-time 1", False),
+        ("true", "run --quiet -- true", False),
         ("true", "acquire", False),  # Scripts may read its token with `2>&1`.
+        ("false", "run -- true", False),
+        ("", "run -- true", False),
     ]
 
     def is_logged(case):

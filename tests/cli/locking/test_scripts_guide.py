@@ -5,7 +5,6 @@ Set TICKETING_TESTS_STEP_S to make each step of a pipeline last longer. With 130
 
 import asyncio
 import contextlib
-import json
 import os
 import shlex
 import signal
@@ -232,9 +231,8 @@ def test_two_rolling_reboots_take_down_one_host_at_a_time(start, work):
     (log := work / "log").touch()
     web = start(loop)
     until_sync(log.read_text)
-    other = start(changed(loop, "web-1 web-2", "db-1"))
-    until_sync(lambda: json.loads(finish(start("ticketing locks show reboot --json"))[1])["waiting"])
-    assert "web-1" in finish(start("ticketing locks show reboot"))[1]
+    other = start(changed(loop, "web-1 web-2", "db-1"), CI="true")
+    assert 'note "web-1"' in other.stderr.readline()
     (work / "power").touch()
     assert finish(web)[:2] == (0, "web-1 is back\nweb-2 is back\n")
     assert finish(other)[:2] == (0, "db-1 is back\n")

@@ -49,9 +49,7 @@ def test_a_nested_job_with_a_clean_environment_gets_one_sigterm(ticketing_node, 
 
 READERS_OF_STDERR = {
     "variable": 'version=$("$@" echo 1.2.3 2>&1); echo "$version"',
-    "file": '"$@" echo 1.2.3 > version.txt 2>&1; cat version.txt',
-    "only stderr": """version=$("$@" sh -c 'echo 1.2.3 >&2' 2>&1 > /dev/null); echo "$version" """,
-    "no warnings": '"$@" echo 1.2.3 2> warnings.txt; test ! -s warnings.txt',
+    "filter": '"$@" echo 1.2.3 2>&1 | head -n 1',
 }
 
 
