@@ -112,6 +112,10 @@ class Holders:
                 continue
             seen_ns = self._first_seen_ns.setdefault(grant.token, now)
             unowned_ns = now - self._owned_ns.get(grant.token, seen_ns)
-            in_calm = unowned_ns > UNOWNED_NS and scenario.calm_since(seen_ns - S)
+            in_calm = unowned_ns > UNOWNED_NS and self._was_asked_in_calm(grant.owner)
             if in_calm or (unowned_ns > GENTLY_UNOWNED_NS and key.startswith(own_keys)):
                 scenario.fail("no key stays held", f"{key!r}, token {grant.token}, since {seen_ns / S:.3f}")
+
+    def _was_asked_in_calm(self, owner: int) -> bool:
+        """An earlier request can outlive its process or its connection, and still be granted."""
+        return any(self._scenario.calm_since(app.waits.sent_ns.get(owner, 0)) for app in self._scenario.apps)

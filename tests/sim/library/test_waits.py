@@ -95,6 +95,17 @@ def test_a_stall_in_the_handshake_explains_nothing_later_unless_the_dial_was_slo
     assert waiting(dial_ms=1000, stall_ms=2500).allowed_ms() == 2600
 
 
+def test_a_stall_in_the_name_look_up_makes_the_dial_slow():
+    for idle_ms, allowed_ms in ((0, 2600), (200, 1600)):
+        process = Process()
+        process.waits.stalled(process.world.now + S, only_the_loop=False)
+        process.sleep(1000 + idle_ms)
+        process.connect(stall_ms=2500)
+        process.call(1)
+        process.send()
+        assert process.allowed_ms() == allowed_ms
+
+
 def test_a_stall_explains_only_its_part_after_the_deadline():
     for stall_ms, allowed_ms in ((900, 1600), (3000, 3600)):
         process = waiting()

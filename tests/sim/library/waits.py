@@ -68,9 +68,8 @@ class Wait:
     """What the step may add for the network."""
     stalled_until_ns: int = 0
     owner: int = 0
-    """Of the latest request, like the next two fields."""
     wire: Wire | None = None
-    sent_ns: int = 0
+    """The connection of the latest request, which has that owner."""
 
     def allowed_ns(self) -> int:
         grace_ns = GRACE_NS + self.round_trip_ns
@@ -119,12 +118,20 @@ class Waits:
         self._wires: dict[Wire, None] = {}
         self._releases: dict[int, Release] = {}
         """By fencing token or owner."""
+        self.sent_ns: dict[int, int] = {}
+        """When each acquire was sent, by owner."""
         self._blocked_until_ns = 0
+        self._stall_from_ns = self._stall_until_ns = 0
         self.frozen_handshake_ns = NEVER_NS
         """When a handshake of this process first ended after a freeze."""
 
     def is_open(self, signature: Signature) -> bool:
         return signature in self._waits
+
+    def recent_stall_ns(self) -> int:
+        """Return the length of a stall that lasts or has only just ended, or 0."""
+        is_recent = self._world.now < self._stall_until_ns + THREADS_NS
+        return self._stall_until_ns - self._stall_from_ns if is_recent else 0
 
     def check(self) -> None:
         for wait in self._waits.values():
@@ -184,6 +191,9 @@ class Waits:
         now = self._world.now
         if only_the_loop:
             self._blocked_until_ns = until_ns
+        if not self.recent_stall_ns():
+            self._stall_from_ns = now
+        self._stall_until_ns = max(self._stall_until_ns, until_ns)
         for wait in self._waits.values():
             if not (only_the_loop and wait.call.blocking) and until_ns > wait.stalled_until_ns:
                 self._check(wait)
@@ -207,6 +217,7 @@ class Waits:
                 self._lose(wait)
 
     def acquire_sent(self, wire: Wire, owner: int, signature: Signature, *, is_try: bool) -> None:
+        self.sent_ns[owner] = self._world.now
         if (wait := self._waits.get(signature)) is None:
             return
         # No program can prevent a stall between its look at the connection and its write.
@@ -214,7 +225,6 @@ class Waits:
             self._fail("no acquire on a session in doubt", f"{wait.call}, on {wire.label}")
         wait.owner = owner
         wait.wire = wire
-        wait.sent_ns = self._world.now
         self._begin_step(wait, Step.SENT)
         wait.is_try = is_try
 
@@ -260,7 +270,7 @@ class Waits:
         return Step.REFUSED
 
     def _own_release_may_explain(self, wait: Wait, opcode: int) -> bool:
-        since_ns = wait.sent_ns
+        since_ns = self.sent_ns[wait.owner]
         if opcode == frames.TIMEOUT:  # A request that has waited in the queue is refused only at the end.
             since_ns = max(
                 since_ns, min(self._world.now, wait.call.began_ns + wait.call.wait_ns * 998 // 1000)
