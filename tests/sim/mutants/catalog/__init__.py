@@ -4,6 +4,7 @@ from tests.sim.mutants.catalog import (
     clocks,
     departures,
     fitness,
+    library,
     locks,
     majority,
     node,
@@ -22,5 +23,6 @@ MUTANTS = (
     *majority.MUTANTS,
     *verdict.MUTANTS,
     *fitness.MUTANTS,
+    *library.MUTANTS,
 )
 BY_NAME = {mutant.name: mutant for mutant in MUTANTS}
