@@ -6,6 +6,7 @@ from typing import NamedTuple
 from tests.raft.search import run as raft
 from tests.raft.search.observed import Reached
 from tests.sim import fitness, majority, run, verdict
+from tests.sim.library import run as library
 from tests.sim.world import S
 
 RESERVED = 100_000
@@ -44,15 +45,21 @@ def _simulate(seed: int) -> Outcome:
     return Outcome(result.failure, exercised)
 
 
+def _simulate_library(seed: int) -> Outcome:
+    result = library.run_seed(seed)
+    return Outcome(result.failure, {"virtual seconds": round(result.virtual_ns / S), **result.reached})
+
+
 def _search_raft(seed: int) -> Outcome:
     result = raft.run_seed(seed)
     return Outcome(result.failure, {each.value: result.reached[each] for each in Reached})
 
 
 FAMILIES = (
-    Family("general", 30, RESERVED, _simulate, "tests.sim"),
-    Family("majority", 8, majority.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
-    Family("verdict", 8, verdict.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
+    Family("general", 25, RESERVED, _simulate, "tests.sim"),
+    Family("majority", 7, majority.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
+    Family("verdict", 7, verdict.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
     Family("fitness", 4, fitness.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
-    Family("raft", 10, RESERVED, _search_raft, "tests.raft.search"),
+    Family("library", 50, RESERVED, _simulate_library, "tests.sim.library"),
+    Family("raft", 7, RESERVED, _search_raft, "tests.raft.search"),
 )
