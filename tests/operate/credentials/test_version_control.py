@@ -113,10 +113,12 @@ def test_revocation_in_an_outdated_clone_fails_until_it_has_pulled(clones, print
     assert "reports" in names(clones.newest())
 
 
-def test_revocation_in_a_clone_that_missed_the_tokens_new_secret_fails(clones):
+def test_removal_in_a_clone_that_missed_the_tokens_new_secret_only_warns(clones):
+    """A script that replaces the secret in one clone after another does exactly this."""
     change_first_two(clones, "token remove leaked --yes")
     change_first_two(clones, "token add --name leaked")
-    clones.run(f"token remove leaked --yes --dir {clones.clones['node-3']}", 9)
+    clones.run(f"token remove leaked --yes --dir {clones.clones['node-3']}")
+    assert "not in effect" in clones.output
 
 
 def test_script_makes_the_same_changes_in_each_clone(clones, printed):
