@@ -131,6 +131,26 @@ def test_script_makes_the_same_changes_in_each_clone(clones, printed):
     assert [names(each) for each in clones.running.values()] == [{"shop"}] * 3
 
 
+def test_clone_with_the_clusters_tokens_under_another_revision_revokes(clones, printed):
+    Path("secret").write_text("the-secret-of-the-shop")
+    for clone in clones.clones.values():
+        printed(f"token add --name shop --from secret --dir {clone}")
+    for name in ("leaked", "billing"):
+        assert "out of date" not in printed(f"token remove {name} --yes --dir {clones.clones['node-1']}").err
+    clones.load("node-1")
+    assert names(clones.newest()) == {"shop"}
+
+
+def test_revocation_that_leads_back_to_a_clones_older_tokens_stays(clones, printed):
+    change_first_two(clones, "token add --name shop")
+    copy(clones.clones["node-1"], clones.clones["node-3"])
+    clones.load("node-3")
+    change_first_two(clones, "token remove shop --yes")
+    printed(f"token remove leaked --yes --dir {clones.clones['node-3']}", 9)
+    clones.load("node-3")
+    assert "shop" not in names(clones.newest())
+
+
 def test_token_that_an_outdated_clone_adds_is_not_offered_to_users(clones, printed):
     change_first_two(clones, "token add --name reports")
     out, err = printed(f"token add --name shop --dir {clones.clones['node-3']}")

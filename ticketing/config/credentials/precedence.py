@@ -6,11 +6,17 @@ outdated directory win, unless a command lowers its revision again. Only this mo
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ticketing.config.credentials.revisions import lower_revision, record_revision
-from ticketing.config.credentials.standing import Standing
+from ticketing.config.credentials.revisions import (
+    learn_revision,
+    lower_revision,
+    record_revision,
+    token_digest,
+)
+from ticketing.config.credentials.standing import Side, Standing
 from ticketing.config.directory.cluster import ClusterDirectory
 
 
@@ -75,6 +81,19 @@ class RevisionKeeper:
     def __init__(self, cluster: ClusterDirectory) -> None:
         self._cluster = cluster
         self._lowered = False
+
+    def recognize(self, standing: Standing, changed_from: Collection[str]) -> Standing:
+        """Correct `standing` if the cluster has the very tokens that this command has changed, by their digests.
+
+        A script that makes one change in each clone leaves the same tokens under revisions that the other clones do
+        not know. Older digests prove nothing, because a revocation elsewhere can lead back to one.
+        """
+        digests = {token_digest(loaded) for loaded in standing.loaded}
+        if not (standing.behind and digests and digests <= set(changed_from)):
+            return standing
+        # The script's next command starts from other tokens.
+        learn_revision(self._cluster, standing.revision)
+        return standing._replace(side=Side.AHEAD)
 
     def settle(self, standing: Standing, route: Route, *, edited: bool = False) -> Ruling:
         """Decide, and store the revision. Call this before any file is sent.
