@@ -103,10 +103,7 @@ HAZELCAST = Entrant(
     groups=(1, 3),
 )
 FOR_SPEED = (ETCD, PURE, NO_HISTORY, OURS, HAZELCAST, ZOOKEEPER)
-"""The closest rivals are neighbours, because a machine's speed drifts.
-
-The first and the last run twice in a row. Our history would then record fewer grants, so ours are in the middle.
-"""
+"""The closest rivals are neighbours, because a machine's speed drifts."""
 PEERS = (ETCD, ZOOKEEPER, HAZELCAST)
 WITH_SHORT_TIMERS = (
     OURS,

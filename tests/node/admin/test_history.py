@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import tracemalloc
 
 import pytest
 
@@ -11,11 +12,13 @@ from tests.node.fake_shell import OWNER, VirtualCluster
 from ticketing.admin.client import Reply
 from ticketing.admin.history import merged_history
 from ticketing.locks.commands import ChangeOwner
+from ticketing.locks.table.record import Ended, GroupRecord, LockRecord
 from ticketing.node.admin import activity, recorder
 from ticketing.node.admin.activity import KeyTotals
 from ticketing.node.admin.history import Search, Stored
 from ticketing.protocol import frames
 from ticketing.server.history.database import HistoryDatabase
+from ticketing.server.history.scan import Scan
 from ticketing.units import MS, SECOND
 
 OWNERS = itertools.count(OWNER)
@@ -52,7 +55,10 @@ def write(machine, node=None):
 def answer(machine, key=b"", **filters):
     write(machine)
     search, queries = Search(key, **filters), machine.up.history
-    stored = Stored(machine.database.search(search), machine.database.coverage(search, 0, None))
+    scan = Scan(machine.database, search)
+    while scan.step(machine.database):
+        pass
+    stored = Stored(scan.rows, machine.database.coverage(search, 0, None))
     return queries.events(search, finish(queries.running(search)), stored)
 
 
@@ -248,9 +254,10 @@ def churn(machine, count):
         table.apply([ChangeOwner(b"hot", token, wall_ms=wall_ms)], 0)
 
 
-def test_queue_keeps_up_with_the_planning_figure_although_each_grant_needs_two_rows(cluster, monkeypatch):
-    monkeypatch.setattr(recorder, "QUEUE_MAX", 2_400)
+def test_each_batch_has_the_whole_queue_although_each_grant_needs_two_entries(cluster, monkeypatch):
+    monkeypatch.setattr(recorder, "QUEUE_BYTES", 2_400 * (recorder.GRANT_BYTES + 4))
     node, held = cluster.followers[0].up, {}
+    node.history.take()
     for _ in range(4):
         keys = [b"%d" % number for number in range(2_400)]
         changes = [ChangeOwner(key, held.get(key, 0), OWNER, 9) for key in keys]
@@ -260,8 +267,31 @@ def test_queue_keeps_up_with_the_planning_figure_although_each_grant_needs_two_r
         assert (len(batch.ends), len(set(batch.running)), batch.dropped_from_ms) == (ends, 2_400, None)
 
 
+@pytest.mark.parametrize("note", ["", "x" * 256, "x" * 252 + "🎫"], ids=["short", "long", "wide"])
+@pytest.mark.parametrize("keys", [1, 16])
+def test_full_queue_takes_at_most_its_bytes(cluster, monkeypatch, keys, note):
+    monkeypatch.setattr(recorder, "QUEUE_BYTES", 200_000)
+    node = cluster.followers[0].up
+    node.history.take()
+    queue = node.history._activity.recorder
+    tracemalloc.start()
+    try:
+        for token in range(1 << 50, (1 << 50) + 600):
+            names = [b"%0128d" % (token + each) for each in range(keys)]
+            kind, label = LockRecord if keys == 1 else GroupRecord, f"shop {token}\r{note}"
+            held = kind(names[0], token, 0, OWNER + token, label, 30, token + 1, token + 2)
+            if keys > 1:
+                held.keys = tuple(names)
+            queue.add([Ended(held, token + 3, token + 4, token + 5, expired=False, by="")], {})
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    (batch,) = node.history.take()
+    assert (0.6 < used / recorder.QUEUE_BYTES < 1.1, batch.dropped_from_ms is None) == (True, False), used
+
+
 def test_full_queue_drops_all_but_revocations_and_records_the_gap(cluster, monkeypatch):
-    monkeypatch.setattr(recorder, "QUEUE_MAX", 10)
+    monkeypatch.setattr(recorder, "QUEUE_BYTES", 10 * recorder.GRANT_BYTES)
     leader = cluster.leader
     token = acquire(cluster, cluster.connect(leader), b"stuck")
     write(leader)

@@ -10,7 +10,7 @@ from tests.support.cluster import PROJECT, run_ticketing
 from tests.support.releases import restart
 from ticketing import TicketBroker
 
-PLANNED_PER_S = 2_400
+PLANNED_PER_S = 5_000
 BUYERS = 64
 
 

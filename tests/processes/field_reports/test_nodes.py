@@ -39,7 +39,7 @@ async def test_released_keys_use_no_memory(node: NodeProcess, open_session: Open
             assert {answer.what for answer in granted} == {"G"}
             ended = await asyncio.gather(*(session.release(answer.token, answer.key) for answer in granted))
             assert {answer.what for answer in ended} == {"R"}
-            # A search empties the history's queue, which may hold 25,000 grants while the disk is busy.
+            # A search empties the history's queue, which may hold 32 MiB while the disk is busy.
             await node.admin_request("GET", f"/v1/history?key={names[-1].decode()}")
 
     await pairs(WARM_UP)  # Let the buffers and the log reach their steady size.

@@ -90,7 +90,9 @@ class Conversion:
         old, database = self._file, self._database
         if previous and previous.below and previous.to_ms:
             kept_ms = old.since_ms or previous.to_ms
-            if previous.from_ms < min(self.oldest_ms, kept_ms):  # The older version has deleted some of those grants.
+            if previous.from_ms < min(
+                self.oldest_ms, kept_ms
+            ):  # The older version has deleted some of those grants.
                 database.add_gap(previous.from_ms, min(previous.to_ms, kept_ms), "not_recorded")
         for page in old.events():
             database.db.executemany(_ADD_EVENT, page)

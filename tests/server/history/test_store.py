@@ -1,14 +1,14 @@
 """The history on disk: its bounds, and that none of its faults reaches locks or the saved state."""
 
+import asyncio
 import sqlite3
 import sys
 import threading
 from contextlib import closing
-from random import Random
-from types import SimpleNamespace
 
 import pytest
 
+from tests.server.history.grants import at, found, set_free, write
 from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
 from tests.support.waiting import until
@@ -16,48 +16,13 @@ from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
 from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause, rows_of
+from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, rows_of, running_entry
 from ticketing.raft.types import MIB
 from ticketing.reports.models import mentions
-from ticketing.server.history import store as store_module
 from ticketing.server.history import worker
 from ticketing.server.history.store import DAMAGED_FILE, FILE, FOLDER, HistoryError, HistoryStore
 from ticketing.server.settings import HistorySettings
 from ticketing.units import MS, SECOND
-
-START_MS = 1_800_000_000_000
-
-
-def write(store, first, count=1, outcome=RELEASED, key=None, note=""):
-    """Write grants number `first` and up, which end ten to the second, with the longest keys and names."""
-    rng, end = Random(first), first + count
-    batch = Batch(str(first), at(first), str(end), at(end), reached_ms=at(end))
-    for number in range(first, end):
-        name, token = key or rng.randbytes(64).hex().encode(), (1 << 51) + number
-        held = LockRecord(name, token, 0, 1, holder_label("n" * 64, "", note), 30, at(number), 0)
-        batch.ends.append(Ended(held, 0, token + 1, at(number), expired=False, by=""))
-        if outcome == REVOKED:
-            batch.revocations[token] = Cause("operator", "stuck")
-    store.write([batch], at(end))
-
-
-def at(number):
-    return START_MS + 100 * number
-
-
-def found(store, **filters):
-    return store.search(Search(**{"kinds": ("released", "revoked")} | filters), at(10**6))
-
-
-def set_free(monkeypatch, free):
-    monkeypatch.setattr(store_module.shutil, "disk_usage", lambda _path: SimpleNamespace(free=free))
-
-
-@pytest.fixture
-def store(request, tmp_path):
-    with closing(HistoryStore(tmp_path, HistorySettings(**getattr(request, "param", {})))) as store:
-        yield store
 
 
 def test_default_size_holds_a_day_at_ten_grants_a_second(store):
@@ -70,12 +35,12 @@ def test_default_size_holds_a_day_at_ten_grants_a_second(store):
 @pytest.mark.parametrize("store", [{"max_bytes": MIB}], indirect=True)
 def test_full_history_drops_old_releases_before_a_revocation(store):
     write(store, 0, outcome=REVOKED)
-    for first in range(1, 8_000, 1_000):
+    for first in range(1, 16_000, 1_000):
         write(store, first, 1_000)
-    kept = found(store, limit=10_000)
+    kept = found(store, limit=20_000)
     revoked, *released = sorted(row.last_ms for row in kept.rows)
-    assert (revoked, len(released) > 2_000) == (at(0), True)
-    assert released == [at(number) for number in range(8_001) if at(number) >= kept.coverage.since_ms]
+    assert (revoked, 5_000 < len(released) < 16_000) == (at(0), True)
+    assert released == [at(number) for number in range(16_001) if at(number) >= kept.coverage.since_ms]
     store.close()
     assert store.path.stat().st_size <= MIB
 
@@ -94,16 +59,16 @@ def test_any_key_is_found_as_it_was_written(store, key):
         assert [row.key for row in found(store, **filters).rows] == [key]
 
 
-@pytest.mark.parametrize("sqlite", [(3, 23, 1), sqlite3.sqlite_version_info], ids=["replace", "upsert"])
+def released(held, ended_ms, next_token):
+    return rows_of(running_entry(held, ended_ms)._replace(outcome=RELEASED, next_token=next_token))
+
+
 @pytest.mark.parametrize(("wall_ms", "ended_ms"), [(at(3), at(3)), (0, at(5)), (at(0), at(1))])
-def test_short_row_of_a_release_replaces_the_running_grant_with_a_whole_row(
-    store, wall_ms, ended_ms, sqlite, monkeypatch
-):
-    monkeypatch.setattr(sqlite3, "sqlite_version_info", sqlite)
+def test_release_replaces_the_running_grant(store, wall_ms, ended_ms):
     held = LockRecord(b"seat", 70, 0, 1, holder_label("shop", "team", "order 7"), 30, at(1), 0)
     end = Ended(held, at(5) * MS, 74, wall_ms, expired=False, by="")
     store.write([Batch("a", at(0), "b", at(2), running=[held]), Batch("b", at(2), "c", at(9), [end])], at(9))
-    assert found(store, key=b"seat").rows == rows_of(held, ended_ms, RELEASED, 4)
+    assert found(store, key=b"seat").rows == released(held, ended_ms, 74)
 
 
 def test_each_release_of_a_batch_keeps_its_own_holder(store):
@@ -111,33 +76,25 @@ def test_each_release_of_a_batch_keeps_its_own_holder(store):
     grants = [LockRecord(b"seat", token, 0, 1, label, 30, at(1), 0) for token, label in enumerate(labels, 1)]
     ends = [Ended(held, 0, held.token + 1, at(2), expired=False, by="") for held in grants]
     store.write([Batch("a", at(0), "b", at(3), ends)], at(3))
-    expected = [row for held in grants for row in rows_of(held, at(2), RELEASED, 1)]
+    expected = [row for held in grants for row in released(held, at(2), held.token + 1)]
     assert sorted(found(store, key=b"seat").rows) == expected
 
 
-def test_a_statement_that_fails_halfway_stores_none_of_its_rows(store):
+def test_a_statement_that_fails_halfway_stores_none_of_its_blocks(store):
     write(store, 0, key=b"k")
     store.close()
     with closing(sqlite3.connect(store.path)) as db:
-        db.execute(f"CREATE UNIQUE INDEX obstacle ON grants (key) WHERE last_ms > {at(2)}")
-    write(store, 1, count=5, key=b"k")
+        db.execute(f"CREATE UNIQUE INDEX obstacle ON blocks (outcome) WHERE last_ms > {at(2)}")
+    write(store, 1, count=3_000, key=b"k")
     assert "UNIQUE" in store.fault
     assert [row.last_ms for row in found(store, key=b"k").rows] == [at(0)]
 
 
-def test_key_is_found_in_every_block_before_and_after_its_index_is_upgraded(store, tmp_path):
+def test_key_is_found_in_every_span(store):
     numbers = [900_000, 20_001, 20_000, 0]
     for number in reversed(numbers):
         write(store, number, key=b"k")
-    store.close()
-    with closing(sqlite3.connect(store.path)) as db:
-        db.executescript("DROP INDEX by_key; CREATE INDEX by_key ON grants (key_crc)")
-    with closing(HistoryStore(tmp_path, HistorySettings())) as upgraded:
-        for _ in range(2):
-            assert [row.last_ms for row in found(upgraded, key=b"k").rows] == list(map(at, numbers))
-            upgraded.write([], at(900_001))
-    with closing(sqlite3.connect(store.path)) as db:
-        assert len(db.execute("PRAGMA index_info(by_key)").fetchall()) == 2
+    assert [row.last_ms for row in found(store, key=b"k").rows] == list(map(at, numbers))
 
 
 def test_full_disk_pauses_the_history_and_leaves_a_gap(store, monkeypatch):
@@ -156,19 +113,19 @@ def test_full_disk_pauses_the_history_and_leaves_a_gap(store, monkeypatch):
 @pytest.mark.parametrize("intact_bytes", [0, 8_192])
 @pytest.mark.parametrize("store", [{"max_bytes": MIB, "max_age_ms": 1 << 50}], indirect=True)
 def test_damaged_file_is_set_aside_within_the_size_limit(store, intact_bytes):
-    write(store, 0, 2_000)
+    write(store, 0, 7_000)
     store.close()
     content = store.path.read_bytes()
     store.path.write_bytes(damaged := content[:intact_bytes].ljust(len(content), b"x"))
     with pytest.raises(HistoryError, match="moved the file"):
         found(store)
-    write(store, 2_000)
-    assert (len(found(store).rows), found(store).coverage.since_ms, store.fault) == (1, at(2_000), None)
+    write(store, 7_000)
+    assert (len(found(store).rows), found(store).coverage.since_ms, store.fault) == (1, at(7_000), None)
     aside = store.path.with_name(DAMAGED_FILE)
     assert aside.read_bytes().endswith(damaged[100:])  # Opening the file changes a counter in its header.
     assert [loss.event for loss in store.losses] == ["history damaged"]
-    write(store, 2_001, 2_000)
-    assert len(found(store, limit=9_999).rows) == 2_001
+    write(store, 7_001, 7_000)
+    assert len(found(store, limit=9_999).rows) == 7_001
     store.close()
     assert aside.stat().st_size + store.path.stat().st_size == MIB
     store.erase()
@@ -232,6 +189,23 @@ async def test_hung_history_delays_neither_grants_nor_the_saved_state(tmp_path, 
         assert (tmp_path / "saved").exists()
     finally:
         repaired.set()
+
+
+async def test_writes_continue_during_a_long_search(tmp_path, monkeypatch):
+    monkeypatch.setattr(worker, "WRITE_S", 0.01)
+    monkeypatch.setattr("ticketing.server.history.store.TURN_S", 0)
+    stored = []
+
+    def step_until_a_write(scan, database):
+        stored.append(database.blocks.last_id)
+        return stored[-1] == stored[0]
+
+    monkeypatch.setattr("ticketing.server.history.scan.Scan.step", step_until_a_write)
+    async with standalone(tmp_path) as server:
+        search = asyncio.create_task(server.get("/v1/history?prefix=k"))
+        await until(lambda: stored, "the search")
+        await server.hold("k")
+        assert (await search)["gaps"] == []
 
 
 @pytest.mark.parametrize("fault", ["a file in its place", "no SQLite"])

@@ -1,0 +1,105 @@
+"""Merging, deleting and damage leave every other grant as it was."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from tests.server.history.grants import at, batch_of, found, grant, release, write
+from tests.server.history.random_history import exported
+from ticketing.node.admin.recorder import HELD, RELEASED
+from ticketing.raft.types import MIB
+from ticketing.server.history import block_table
+from ticketing.server.history.blocks import PARTS, SPAN_TOKENS
+from ticketing.server.history.store import DAMAGED_FILE
+
+
+def stored_blocks(store):
+    return store._open().blocks.summaries("blocks")
+
+
+def test_span_whose_grants_have_ended_keeps_no_running_entry(store):
+    grants = [grant(number, b"k%d" % number) for number in range(SPAN_TOKENS)]
+    store.write([batch_of(0, 1, running=grants)], at(1))
+    store.write([batch_of(1, 2, map(release, grants[:-1]))], at(2))
+    store.write(
+        [batch_of(2, 3, map(release, grants[:1]))], at(3)
+    )  # A replayed end must not count as the last.
+    assert [row.outcome for row in found(store, key=grants[-1].key, kinds=("granted",)).rows] == [HELD]
+    store.write([batch_of(3, 4, map(release, grants[-1:]))], at(4))
+    assert [(block.outcome, block.compressed) for block in stored_blocks(store)] == [(RELEASED, True)] * 2
+
+
+def test_quiet_span_keeps_few_blocks_and_checksum_rows(store):
+    for number in range(3 * block_table.SPAN_BLOCKS_MAX):
+        write(store, number)
+        assert len(stored_blocks(store)) <= block_table.SPAN_BLOCKS_MAX
+    db, ids = store._open().db, {block.id for block in stored_blocks(store)}
+    assert {number for (number,) in db.execute("SELECT block FROM key_sums UNION SELECT id FROM data")} == ids
+    assert len(found(store).rows) == 3 * block_table.SPAN_BLOCKS_MAX
+
+
+@pytest.mark.parametrize("store", [{"max_bytes": MIB}], indirect=True)
+def test_deleting_an_end_does_not_make_its_grant_look_held(store):
+    ended, lasting = grant(0, b"ended"), grant(1, b"lasting")
+    store.write(
+        [batch_of(0, 10**5, running=[ended, lasting])], at(0)
+    )  # The node lags, so it dates these late.
+    store.write([batch_of(10**5, SPAN_TOKENS, [release(ended)])], at(0))
+    for first in range(SPAN_TOKENS, 9 * SPAN_TOKENS, SPAN_TOKENS):
+        write(store, first, SPAN_TOKENS)
+    keys = [
+        row.key for key in (b"ended", b"lasting") for row in found(store, key=key, kinds=("granted",)).rows
+    ]
+    assert keys == ["lasting"]
+
+
+def assert_lacks_only(store, lost, count):
+    export = exported(store)
+    assert [each["ended_ms"] for each in export["grants"]] == [at(n) for n in range(count) if n not in lost]
+    assert export["gaps"] == [{"from_ms": at(lost[0]), "to_ms": at(lost[-1]), "why": "not_recorded"}]
+    assert [loss.event for loss in store.losses] == ["history damaged"]
+    assert (store.fault, store.path.with_name(DAMAGED_FILE).exists()) == (None, False)
+
+
+def change_a_bit(store, part, number):
+    store.close()
+    with closing(sqlite3.connect(store.path)) as db, db, db.blobopen("data", part, number) as blob:
+        blob[len(blob) // 2] ^= 1
+
+
+@pytest.mark.parametrize("size", [1, block_table.COMPRESSED_MIN], ids=["plain", "compressed"])
+@pytest.mark.parametrize("part", PARTS)
+def test_changed_bit_costs_only_its_block(store, part, size):
+    for number in range(3):
+        write(store, number * size, size, key=b"k%d" % number)
+    change_a_bit(store, part, 2)
+    rows, coverage = found(store, prefix=b"k1")
+    assert (rows, len(coverage.gaps)) == ([], 1)
+    assert_lacks_only(store, range(size, 2 * size), 3 * size)
+
+
+def test_merge_that_meets_a_damaged_block_keeps_the_others(store, monkeypatch):
+    monkeypatch.setattr(block_table, "SPAN_BLOCKS_MAX", 3)
+    for number in range(3):
+        write(store, number)
+    change_a_bit(store, "labels", 2)
+    for number in (3, 4):
+        write(store, number)
+    assert len(stored_blocks(store)) == 1
+    assert_lacks_only(store, [1], 5)
+
+
+def test_zeroed_page_inside_a_block_costs_only_that_block(store):
+    size = block_table.COMPRESSED_MIN
+    for number in range(3):
+        write(store, number * size, size)
+    keys = store._open().db.value("SELECT keys FROM data WHERE id = 2")
+    store.close()
+    content = bytearray(store.path.read_bytes())
+    page = content.index(keys[len(keys) // 2 :][:32]) // 4_096 * 4_096
+    content[page : page + 4_096] = bytes(4_096)
+    store.path.write_bytes(content)
+    assert_lacks_only(store, range(size, 2 * size), 3 * size)
+    write(store, 3 * size, size)
+    assert_lacks_only(store, range(size, 2 * size), 4 * size)

@@ -1,0 +1,332 @@
+"""The files of older versions open whole, whatever interrupts the conversion. The git history has those versions."""
+
+import itertools
+import json
+import os
+import resource
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.server.history import random_history, sale
+from tests.server.history.grants import set_free
+from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
+from tests.support.sampling import sample
+from ticketing.node.admin.history import Search
+from ticketing.raft.types import MIB
+from ticketing.server.history import store as store_module
+from ticketing.server.history.connection import Connection
+from ticketing.server.history.store import DAMAGED_FILE, FOLDER, OLD_FILE, HistoryStore
+from ticketing.server.settings import HistorySettings
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("commit", ["3d251aa9"], ids=["1.9.0"])]
+
+SEED, CALM, HALF = 1, 40, SECONDS // 2
+SPANS = 5
+"""The calm history has this many."""
+TIGHT = store_module.FREE_BYTES - 32 * MIB
+"""With this much free space, the two files share the smallest size limit."""
+
+
+def run_in(program, module, argument):
+    environment = os.environ | {"PYTHONPATH": str(program), "PYTHONSAFEPATH": "1"}
+    return subprocess.check_output(
+        [sys.executable, module.__file__, argument], env=environment, timeout=1_200
+    )
+
+
+@pytest.fixture
+def old_version(previous):
+    """Let the older version record some seconds in a folder, and return its answers."""
+
+    def run(folder, first=0, end=SECONDS, seed=SEED, busy=CALM, count=0):
+        folder.mkdir(exist_ok=True)
+        arguments = {
+            "folder": str(folder),
+            "seed": seed,
+            "busy": busy,
+            "first": first,
+            "end": end,
+            "count": count,
+        }
+        return json.loads(run_in(previous, random_history, json.dumps(arguments)))
+
+    return run
+
+
+@pytest.fixture
+def one_span_a_write(monkeypatch):
+    monkeypatch.setattr(store_module, "TURN_S", 0)
+
+
+def opened(folder, **settings):
+    return closing(HistoryStore(folder, HistorySettings(**settings)))
+
+
+def convert(store, now_ms=END_MS):
+    store.write([], now_ms)
+    while store.converting:
+        store.write([], now_ms)
+    assert store.fault is None
+
+
+def converted(folder, count=0, seed=SEED):
+    with opened(folder) as store:
+        convert(store)
+        return answers(store, seed, count)
+
+
+def assert_names_what_it_lacks(export, whole):
+    """Each grant must be there as it ended, or else end in a gap or before the history begins."""
+    present = {json.dumps(each) for each in export["grants"]}
+    periods = [(0, export["since_ms"] or END_MS), *((gap["from_ms"], gap["to_ms"]) for gap in export["gaps"])]
+    for each in whole["grants"]:
+        if each["ended_ms"] and json.dumps(each) not in present:
+            assert any(from_ms <= each["ended_ms"] <= to_ms for from_ms, to_ms in periods), each
+
+
+def copy(source, target):
+    shutil.rmtree(target, ignore_errors=True)
+    return shutil.copytree(source, target)
+
+
+def in_child(work):
+    """Return the exit code of a forked process, which is negative after a signal."""
+    if (pid := os.fork()) == 0:
+        code = 1
+        try:
+            code = work()
+        finally:
+            os._exit(code)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+@pytest.fixture(params=["roomy", "tight"])
+def disk(request, monkeypatch):
+    """On a tight disk, the conversion also deletes rows from the old file, and then the file."""
+    if request.param == "tight":
+        set_free(monkeypatch, TIGHT)
+        monkeypatch.setattr(store_module, "SIZE_MIN", 150_000)
+    return request.param
+
+
+@pytest.mark.parametrize("seed", sample(range(20), [0]))
+def test_written_and_converted_files_give_the_old_versions_answers(old_version, tmp_path, seed):
+    busy, count = 1_500, 60
+    expected = old_version(tmp_path / "converted", seed=seed, busy=busy, count=count)
+    old_version(tmp_path / "half", end=HALF, seed=seed, busy=busy)
+    (tmp_path / "written").mkdir()
+    assert sum(bool(each["body"]["events"]) for each in expected[1:]) > count // 3
+    for name, first in (("written", 0), ("half", HALF), ("converted", SECONDS)):
+        with opened(tmp_path / name) as store:
+            record(store, seed, busy, first)
+        for one, other in zip(converted(tmp_path / name, count, seed), expected, strict=True):
+            assert one == other, name
+
+
+def test_file_without_events_and_empty_file_open(old_version, tmp_path):
+    (whole,) = old_version(tmp_path)
+    with closing(sqlite3.connect(tmp_path / FOLDER / OLD_FILE)) as db:
+        db.execute("DROP TABLE events")  # As in version 1.2.
+    assert converted(tmp_path) == [whole | {"events": [[], None]}]
+    (tmp_path / FOLDER / OLD_FILE).write_bytes(b"")
+    assert converted(tmp_path) == [whole | {"events": [[], None]}]
+
+
+@pytest.mark.usefixtures("one_span_a_write")
+def test_newest_grants_come_first_and_a_shrinking_gap_names_the_rest(old_version, store, tmp_path):
+    whole, counts, gap_ends = old_version(tmp_path)[0]["export"], [], []
+    for _ in range(SPANS):
+        store.write([], END_MS)
+        export = exported(store)
+        assert export["grants"] == whole["grants"][-len(export["grants"]) :]
+        assert_names_what_it_lacks(export, whole)
+        assert len(searched(store, Search()).coverage.gaps) == len(export["gaps"])
+        counts.append(len(export["grants"]))
+        gap_ends += (gap["to_ms"] for gap in export["gaps"] if gap not in whole["gaps"])
+    assert counts == sorted(set(counts))
+    assert gap_ends == sorted(gap_ends, reverse=True)
+    assert gap_ends[-1] < gap_ends[0]
+
+
+@pytest.mark.usefixtures("one_span_a_write")
+def test_export_keeps_its_gap_when_the_conversion_ends_before_it(old_version, store, tmp_path, monkeypatch):
+    whole = old_version(tmp_path)[0]["export"]
+    monkeypatch.setattr("ticketing.server.history.database.PAGE_MAX", 2)
+    for _ in range(2):
+        store.write([], END_MS)
+    page = page_of(store, Search())
+    grants = page["grants"]
+    convert(store)
+    while page["next"]:
+        page = page_of(store, Search(), page["next"])
+        grants += page["grants"]
+    assert len(grants) < len(whole["grants"])
+    assert_names_what_it_lacks(page | {"grants": grants}, whole)
+    assert exported(store) == whole
+
+
+def watch_steps(patch, on_step):
+    """Call `on_step` before each SQL statement that changes a file, and before each deletion of a file."""
+    connect, unlink = Connection.executescript, Path.unlink
+
+    def traced(db, script):
+        reading = ("SELECT", "PRAGMA page", "PRAGMA freelist", "INSERT INTO events")
+        db.set_trace_callback(lambda text: text.strip().startswith(reading) or on_step(text))
+        return connect(db, script)
+
+    patch.setattr(Connection, "executescript", traced)
+    patch.setattr(
+        Path, "unlink", lambda path, **options: (on_step(f"unlink {path.name}"), unlink(path, **options))
+    )
+
+
+@pytest.mark.usefixtures("one_span_a_write")
+def test_kill_at_each_step_loses_nothing(old_version, tmp_path, disk, monkeypatch):
+    expected = old_version(tmp_path / "old")
+
+    def convert_until(last_step):
+        steps = itertools.count()
+        watch_steps(monkeypatch, lambda _: next(steps) == last_step and os.kill(os.getpid(), signal.SIGKILL))
+        with opened(folder) as store:
+            convert(store)
+        return 0
+
+    for step in itertools.count():
+        folder = copy(tmp_path / "old", tmp_path / "new")
+        code = in_child(lambda step=step: convert_until(step))
+        assert converted(folder) == expected, step
+        if code != -signal.SIGKILL:
+            break
+    assert (code, step > 10 * SPANS, (folder / FOLDER / OLD_FILE).exists()) == (0, True, disk == "roomy")
+
+
+@pytest.mark.usefixtures("one_span_a_write", "disk")
+@pytest.mark.parametrize("disk", ["tight"], indirect=True)
+def test_old_file_loses_nothing_before_the_new_one_is_flushed(old_version, tmp_path, monkeypatch):
+    old_version(tmp_path)
+    steps, flushed, deletions = [], True, set()
+    watch_steps(monkeypatch, steps.append)
+    converted(tmp_path)
+    for step in steps:
+        if step.startswith(("DELETE FROM grants", f"unlink {OLD_FILE}")):
+            assert flushed, step
+            deletions.add(step.split()[0])
+        flushed = "wal_checkpoint" in step or (flushed and "INTO data" not in step)
+    assert deletions == {"DELETE", "unlink"}
+
+
+@pytest.mark.usefixtures("one_span_a_write", "disk")
+def test_failed_write_at_each_size_loses_nothing(old_version, tmp_path):
+    expected = old_version(tmp_path / "old")
+
+    def convert_within(limit_bytes):
+        resource.setrlimit(resource.RLIMIT_FSIZE, (limit_bytes, limit_bytes))
+        faults = []
+        with opened(folder) as store:
+            for _ in range(SPANS + 1):
+                store.write([], END_MS)
+                faults.append(store.fault)
+        return 2 if any(faults) else 0
+
+    for limit_bytes in itertools.count(0, 8_192):
+        folder = copy(tmp_path / "old", tmp_path / "new")
+        code = in_child(lambda limit_bytes=limit_bytes: convert_within(limit_bytes))
+        assert converted(folder) == expected, limit_bytes
+        if code != 2:
+            break
+    assert (code, limit_bytes > 100_000) == (0, True)
+
+
+@pytest.mark.usefixtures("one_span_a_write")
+def test_full_disk_pauses_the_conversion(old_version, store, tmp_path, monkeypatch):
+    whole = old_version(tmp_path)[0]["export"]
+    store.write([], END_MS)
+    with monkeypatch.context() as patch:
+        set_free(patch, MIB)
+        store.write([], END_MS)
+        assert (store.converting, "MiB free" in store.fault) == (False, True)
+        assert_names_what_it_lacks(exported(store), whole)
+    convert(store)
+    assert exported(store) == whole
+
+
+@pytest.mark.usefixtures("one_span_a_write", "disk")
+@pytest.mark.parametrize("writes", sample(range(1, SPANS + 1), [1, SPANS]))
+def test_rollback_names_what_it_lacks_and_a_second_upgrade_has_everything(old_version, tmp_path, writes):
+    (whole,) = old_version(tmp_path / "whole")
+    folder, upgrade = tmp_path / "mixed", 32
+    old_version(folder, end=upgrade)
+    with opened(folder) as store:
+        record(store, SEED, CALM, upgrade, upgrade + writes)
+    (rolled_back,) = old_version(folder, first=upgrade + writes)
+    assert rolled_back["export"]["grants"] != whole["export"]["grants"]
+    assert_names_what_it_lacks(rolled_back["export"], whole["export"])
+    (again,) = converted(folder)
+    assert (again["export"]["grants"], again["events"]) == (whole["export"]["grants"], whole["events"])
+    assert all(gap in again["export"]["gaps"] for gap in whole["export"]["gaps"])
+
+
+@pytest.mark.usefixtures("one_span_a_write")
+@pytest.mark.parametrize("loss", ["damaged", "deleted", "deleted after a rollback"])
+def test_old_file_that_is_lost_halfway_leaves_a_lasting_gap(old_version, store, tmp_path, loss):
+    whole, path = old_version(tmp_path, end=SECONDS - 1)[0]["export"], tmp_path / FOLDER / OLD_FILE
+    store.write([], END_MS)
+    store.close()
+    if loss == "damaged":
+        path.write_bytes(path.read_bytes()[:8_192].ljust(path.stat().st_size, b"x"))
+    else:
+        path.unlink()
+    if loss == "deleted after a rollback":
+        old_version(tmp_path, first=SECONDS - 1)
+    for _ in range(2):
+        convert(store)
+        export = exported(store)
+        assert 0 < len(export["grants"]) < len(whole["grants"])
+        assert_names_what_it_lacks(export, whole)
+    assert path.with_name(DAMAGED_FILE).exists() == (loss == "damaged")
+
+
+def test_old_file_stays_until_its_oldest_row_passes_the_age_limit(old_version, store, tmp_path):
+    old_version(tmp_path)
+    path, max_age_ms = tmp_path / FOLDER / OLD_FILE, HistorySettings().max_age_ms
+    before = path.read_bytes()
+    convert(store, random_history.START_MS + max_age_ms - 1)
+    store.close()
+    assert path.read_bytes()[100:] == before[100:]  # Opening the file changes a counter in its header.
+    convert(store, random_history.START_MS + max_age_ms + 2_000)
+    assert (path.exists(), bool(exported(store)["grants"])) == (False, True)
+
+
+def test_erasing_deletes_both_files(old_version, store, tmp_path):
+    old_version(tmp_path)
+    convert(store)
+    store.erase()
+    assert list((tmp_path / FOLDER).iterdir()) == []
+
+
+@pytest.mark.exhaustive
+def test_full_file_converts_whole_within_the_size_limit(previous, store, tmp_path):
+    run_in(previous, sale, str(tmp_path))
+    with closing(sqlite3.connect(tmp_path / FOLDER / OLD_FILE)) as db:
+        query = "SELECT token, key, name, note, granted_ms, CASE WHEN outcome THEN last_ms END FROM grants"
+        expected = [hash(row) for row in db.execute(query)]
+    store.converting = True
+    while store.converting:
+        store.write([], END_MS)
+        assert (
+            sum(each.stat().st_size for each in store.path.parent.iterdir())
+            < HistorySettings().max_bytes + 16 * MIB
+        )
+    found, page = [], {"next": "0"}
+    while page["next"]:
+        page = page_of(store, Search(), page["next"])
+        fields = ("key", "name", "note", "granted_ms", "ended_ms")
+        found += (hash((int(each["token"]), *map(each.get, fields))) for each in page["grants"])
+    assert (len(found) > 1_500_000, found == expected, page["gaps"], store.fault) == (True, True, [], None)
