@@ -141,8 +141,13 @@ def test_file_without_events_and_empty_file_open(old_version, tmp_path):
 
 @pytest.mark.usefixtures("one_span_a_write")
 def test_newest_grants_come_first_and_a_shrinking_gap_names_the_rest(old_version, store, tmp_path):
-    whole, counts, gap_ends = old_version(tmp_path)[0]["export"], [], []
-    for _ in range(SPANS):
+    old_version(tmp_path)
+    with closing(sqlite3.connect(tmp_path / FOLDER / OLD_FILE)) as db, db:
+        db.execute(
+            "DELETE FROM grants WHERE outcome = 0 OR last_ms - granted_ms > 5000"
+        )  # These keep the gap wide.
+    whole, counts, gap_ends = old_version(tmp_path, first=SECONDS)[0]["export"], [], []
+    for _ in range(SPANS - 1):
         store.write([], END_MS)
         export = exported(store)
         assert export["grants"] == whole["grants"][-len(export["grants"]) :]
@@ -274,6 +279,7 @@ def test_rollback_names_what_it_lacks_and_a_second_upgrade_has_everything(old_ve
 
 
 @pytest.mark.usefixtures("one_span_a_write")
+@pytest.mark.parametrize("store", [{"max_age_ms": 1 << 50}], indirect=True)
 @pytest.mark.parametrize("loss", ["damaged", "deleted", "deleted after a rollback"])
 def test_old_file_that_is_lost_halfway_leaves_a_lasting_gap(old_version, store, tmp_path, loss):
     whole, path = old_version(tmp_path, end=SECONDS - 1)[0]["export"], tmp_path / FOLDER / OLD_FILE

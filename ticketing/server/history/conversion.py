@@ -16,8 +16,9 @@ from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.old_file import OldFile
 
-_ADD_EVENT = """INSERT INTO events SELECT max(?1, (SELECT coalesce(max(id), 0) + 1 FROM events)), ?2, ?3
-    WHERE NOT EXISTS (SELECT 1 FROM events WHERE time_ms = ?2 AND event = ?3)"""
+# The first conversion keeps the ids, which are the positions of the pages.
+_ADD_EVENT = """INSERT INTO events SELECT max(:id, (SELECT coalesce(max(id), 0) + 1 FROM events)), :time_ms, :event
+    WHERE NOT EXISTS (SELECT 1 FROM events WHERE time_ms = :time_ms AND event = :event)"""
 
 
 class Progress(NamedTuple):
@@ -75,7 +76,8 @@ class Conversion:
         while not self.done:
             entries = self._file.span_below(self._progress.below)
             below = entries[0].token if entries else 0
-            progress = self._progress._replace(below=below, to_ms=self._file.last_ms_below(below))
+            to_ms = self._file.last_ms_below(below)
+            progress = self._progress._replace(below=below if to_ms else 0, to_ms=to_ms)
             self._database.transact(partial(self._store, entries, progress))
             self._progress = progress
             if time.monotonic() >= deadline_s:
@@ -95,7 +97,8 @@ class Conversion:
             ):  # The older version has deleted some of those grants.
                 database.add_gap(previous.from_ms, min(previous.to_ms, kept_ms), "not_recorded")
         for page in old.events():
-            database.db.executemany(_ADD_EVENT, page)
+            rows = [{"id": number, "time_ms": time_ms, "event": event} for number, time_ms, event in page]
+            database.db.executemany(_ADD_EVENT, rows)
         self._continue_period()
         progress = Progress(
             old.identity, TOKEN_LIMIT, min(self.oldest_ms, old.since_ms), old.last_ms_below(TOKEN_LIMIT)
