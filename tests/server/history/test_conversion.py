@@ -118,7 +118,8 @@ def disk(request, monkeypatch):
 
 @pytest.mark.parametrize("seed", sample(range(20), [0]))
 def test_written_and_converted_files_give_the_old_versions_answers(old_version, tmp_path, seed):
-    busy, count = 1_500, 60
+    # Where the limit cuts a millisecond with several ends, the older version may leave out the newest of them.
+    busy, count = 1_000, 60
     expected = old_version(tmp_path / "converted", seed=seed, busy=busy, count=count)
     old_version(tmp_path / "half", end=HALF, seed=seed, busy=busy)
     (tmp_path / "written").mkdir()

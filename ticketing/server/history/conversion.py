@@ -92,9 +92,8 @@ class Conversion:
         old, database = self._file, self._database
         if previous and previous.below and previous.to_ms:
             kept_ms = old.since_ms or previous.to_ms
-            if previous.from_ms < min(
-                self.oldest_ms, kept_ms
-            ):  # The older version has deleted some of those grants.
+            # The older version may have deleted grants that were not converted yet.
+            if previous.from_ms < min(self.oldest_ms, kept_ms):
                 database.add_gap(previous.from_ms, min(previous.to_ms, kept_ms), "not_recorded")
         for page in old.events():
             rows = [{"id": number, "time_ms": time_ms, "event": event} for number, time_ms, event in page]
