@@ -311,6 +311,45 @@ def test_old_file_stays_until_its_oldest_row_passes_the_age_limit(old_version, s
     assert (path.exists(), bool(exported(store)["grants"])) == (False, True)
 
 
+@pytest.mark.usefixtures("one_span_a_write")
+def test_conversion_frees_a_disk_that_is_too_full_for_recording(old_version, store, tmp_path, monkeypatch):
+    whole = old_version(tmp_path)[0]["export"]
+    set_free(monkeypatch, store_module.CONVERSION_FREE_BYTES)
+    for _ in range(SPANS + 1):
+        store.write([], END_MS)
+    assert (exported(store)["grants"], "MiB free" in store.fault) == (whole["grants"], True)
+    store.write([], END_MS + HistorySettings().max_age_ms)
+    assert (exported(store)["grants"], (tmp_path / FOLDER / OLD_FILE).exists()) == ([], False)
+
+
+def change_oldest_row(folder, change):
+    with closing(sqlite3.connect(folder / FOLDER / OLD_FILE)) as db, db:
+        db.execute(f"UPDATE grants SET {change} WHERE token = (SELECT min(token) FROM grants)")
+
+
+@pytest.mark.parametrize("change", ["note = CAST(x'ff' AS TEXT)", "granted_ms = NULL", "outcome = 9"])
+def test_changed_value_in_the_old_file_does_not_stall_the_conversion(old_version, store, tmp_path, change):
+    whole = old_version(tmp_path)[0]["export"]
+    change_oldest_row(tmp_path, change)
+    for _ in range(2):
+        convert(store)
+    if change.startswith("note"):
+        assert exported(store)["grants"][1:] == whole["grants"][1:]
+    else:
+        assert_names_what_it_lacks(exported(store), whole)
+        assert [loss.event for loss in store.losses] == ["history damaged"]
+
+
+def test_age_limit_holds_while_the_old_file_cannot_be_read(old_version, store, tmp_path):
+    old_version(tmp_path)
+    change_oldest_row(tmp_path, "note = x'00'")
+    for _ in range(SPANS + 1):
+        store.write([], END_MS)
+    assert (OLD_FILE in store.fault, bool(exported(store)["grants"])) == (True, True)
+    store.write([], END_MS + HistorySettings().max_age_ms)
+    assert (exported(store)["grants"], (tmp_path / FOLDER / OLD_FILE).exists()) == ([], False)
+
+
 def test_erasing_deletes_both_files(old_version, store, tmp_path):
     old_version(tmp_path)
     convert(store)

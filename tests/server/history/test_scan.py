@@ -7,6 +7,7 @@ import pytest
 
 from tests.server.history import random_history
 from tests.server.history.grants import FIRST_TOKEN, at, batch_of, found, grant, release, write
+from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import rows_of
 from ticketing.server.history import block_table, blocks, scan
@@ -72,10 +73,42 @@ def test_text_inside_a_key_or_a_word_unpacks_little(database, filters, monkeypat
     assert len(rows(database, Search(**filters))) == len(unpacked) == ("note" in filters)
 
 
+@pytest.mark.parametrize("filters", [{"holder": "shop"}, {"note": "web"}, {"holder": "paid"}], ids=str)
+def test_word_of_every_label_that_the_filter_does_not_select_unpacks_nothing(store, filters, monkeypatch):
+    held = grant(0, b"k")
+    held.label = holder_label("web shop-17", "web", "paid")
+    store.write([batch_of(0, 1, [release(held)])], at(1))
+    unpacked = counted(monkeypatch, "unpack")
+    assert (found(store, **filters).rows, unpacked) == ([], [])
+
+
+def test_events_that_are_spread_over_many_spans_take_few_statements():
+    """`ticketing events` waits 3 s for 1,000 expiries, and each statement waits for a busy event loop."""
+    count, statements = 300, []
+    with closing(HistoryDatabase(":memory:")) as database:
+        ends = [release(grant(span * SPAN_TOKENS, b"k")) for span in range(count)]
+        database.write(batch_of(0, count * SPAN_TOKENS, ends))
+        database.db.set_trace_callback(statements.append)
+        assert len(rows(database, Search(limit=1_000))) == count
+    assert len(statements) < 50
+
+
+@pytest.mark.parametrize("filters", [{"until_ms": at(9 * SPAN_TOKENS)}, {"kinds": ("granted",)}], ids=str)
+def test_search_for_the_starts_of_long_holds_unpacks_only_the_newest(filters, monkeypatch):
+    end = 10 * SPAN_TOKENS
+    with closing(HistoryDatabase(":memory:")) as database:
+        ends = [release(grant(span * SPAN_TOKENS, b"k"), end) for span in range(6)]
+        database.write(batch_of(0, end, ends))
+        unpacked = counted(monkeypatch, "unpack")
+        (row,) = rows(database, Search(limit=1, **filters))
+    assert (row.token, len(unpacked)) == (ends[-1].held.token, 1)
+
+
 def test_long_search_takes_turns_and_then_names_the_rest_as_a_gap(store, monkeypatch):
     for span in range(3):
         write(store, span * SPAN_TOKENS, key=b"k")
     monkeypatch.setattr(store_module, "TURN_S", 0)
+    monkeypatch.setattr(scan, "READ_BLOCKS_MAX", 1)
     job = store_module.SearchJob(Search(prefix=b"k"))
     while not (job.scan and job.scan.rows):
         assert store.advance(job, at(0)) is None
