@@ -11,6 +11,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple, get_type_hints
 
 import pytest
 
@@ -19,6 +20,7 @@ from tests.server.history.grants import set_free
 from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
 from tests.support.sampling import sample
 from ticketing.node.admin.history import Search
+from ticketing.node.admin.recorder import GrantRow
 from ticketing.raft.types import MIB
 from ticketing.server.history import store as store_module
 from ticketing.server.history.connection import Connection
@@ -129,6 +131,14 @@ def test_written_and_converted_files_give_the_old_versions_answers(old_version, 
             record(store, seed, busy, first)
         for one, other in zip(converted(tmp_path / name, count, seed), expected, strict=True):
             assert one == other, name
+
+
+def test_compiled_build_converts(old_version, tmp_path, monkeypatch):
+    # mypyc replaces the annotation of an optional field by `type`.
+    fields = [(name, hint if type(hint) is type else type) for name, hint in get_type_hints(GrantRow).items()]
+    monkeypatch.setattr("ticketing.server.history.old_file.GrantRow", NamedTuple("GrantRow", fields))
+    expected = old_version(tmp_path)
+    assert converted(tmp_path) == expected
 
 
 def test_file_without_events_and_empty_file_open(old_version, tmp_path):
