@@ -40,6 +40,30 @@ def test_revocation_of_a_stale_token_has_no_effect() -> None:
     assert harness.holder == 1
 
 
+@pytest.mark.parametrize("held_at_first", [False, True])
+def test_try_gets_a_free_key_behind_revocations_without_effect(held_at_first: bool) -> None:
+    harness = Harness()
+    a, b = clients("ab")
+    if held_at_first:
+        revoke(harness, harness.hold(a, 1), "effective")
+    outcomes = [revoke(harness, 5, ident) for ident in ("first", "second")]
+    harness.acquire(b, 2, wait=0)
+    harness.drain()
+    assert outcomes == [[NO_EFFECT]] * 2
+    assert harness.take_replies(b) == ["A2"]
+
+
+def test_try_fails_on_a_held_key_behind_revocations_without_effect() -> None:
+    harness = Harness()
+    a, b = clients("ab")
+    token = harness.hold(a, 1)
+    for ident in ("first", "second"):
+        revoke(harness, token + 5, ident)
+    harness.acquire(b, 2, wait=0)
+    harness.drain()
+    assert (harness.take_replies(b), harness.holder) == (["T2"], 1)
+
+
 def test_key_limit_holds_while_a_free_key_is_being_revoked() -> None:
     harness = Harness(ManagerLimits(keys=2))
     a, b = clients("ab")
