@@ -352,7 +352,7 @@ def test_changed_value_in_the_old_file_does_not_stall_the_conversion(old_version
 
 def test_age_limit_holds_while_the_old_file_cannot_be_read(old_version, store, tmp_path):
     old_version(tmp_path)
-    change_oldest_row(tmp_path, "note = x'00'")
+    change_oldest_row(tmp_path, "note = x'ff'")  # SQLite 3.45 and later read some other blobs as JSON.
     for _ in range(SPANS + 1):
         store.write([], END_MS)
     assert (OLD_FILE in store.fault, bool(exported(store)["grants"])) == (True, True)

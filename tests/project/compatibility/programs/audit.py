@@ -1,4 +1,4 @@
-"""Since 1.2.0: an audit compares the shop's own records with the history's export and searches, right after a sale."""
+"""Since 1.3.0: an audit compares the shop's own records with the history's export and searches, right after a sale."""
 
 import asyncio
 import csv
@@ -47,7 +47,7 @@ def searched(*options):
 
 
 sales = asyncio.run(sell())
-assert exported("--since", "1h") == sales
+assert exported() == sales
 assert exported("--prefix", "hall-1/") == [sale for sale in sales if sale[1].startswith("hall-1/")]
 assert [row["key"] for row in csv.DictReader(history("--export", "csv"))] == [key for _, key, _ in sales]
 token, key, note = sales[17]
