@@ -114,7 +114,7 @@ def disk(request, monkeypatch):
     """On a tight disk, the conversion also deletes rows from the old file, and then the file."""
     if request.param == "tight":
         set_free(monkeypatch, TIGHT)
-        monkeypatch.setattr(store_module, "SIZE_MIN", 150_000)
+        monkeypatch.setattr(store_module, "SIZE_MIN", 100_000)
     return request.param
 
 
