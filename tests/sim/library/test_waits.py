@@ -121,6 +121,15 @@ def test_a_cancel_that_met_a_stall_gets_time_for_a_new_connection():
         assert process.allowed_ms() == allowed_ms
 
 
+def test_a_request_that_was_lost_during_a_stall_gets_that_time_too_and_a_later_one_does_not():
+    for running_ms, allowed_ms in ((1, 2100), (200, 600)):
+        process = waiting()
+        process.waits.stalled(process.world.now + 2 * S, only_the_loop=False)
+        process.sleep(2000 + running_ms)
+        process.wire.closed()
+        assert process.allowed_ms() == allowed_ms
+
+
 def test_a_blocked_loop_explains_no_late_blocking_call():
     process = Process()
     process.call(1, blocking=True)

@@ -33,6 +33,8 @@ REPLY_NS = 5 * S
 """The time for the reply to a try-acquire, and for all attempts of a release or cancel."""
 AFTER_STALL_NS = 2 * S
 """A release or cancel whose time ran out during a stall gets this much more, for a new connection and one attempt."""
+FREEZE_NS = 500 * MS
+"""The library takes no shorter stall for a freeze."""
 LATE_MAX_NS = 20 * S
 """No series of steps explains more, so a call that repeats them for ever fails too."""
 COUNTED_NS = 200 * MS
@@ -67,6 +69,8 @@ class Wait:
     round_trip_ns: int = 0
     """What the step may add for the network."""
     stalled_until_ns: int = 0
+    lost_in_freeze: bool = False
+    """The process noticed the loss of the request as soon as a freeze had ended."""
     owner: int = 0
     wire: Wire | None = None
     """The connection of the latest request, which has that owner."""
@@ -143,7 +147,7 @@ class Waits:
         has_no_excuse = wait.step is Step.UNSENT and self._calm_since(wait.call.began_ns)
         allowed_ns = 0 if has_no_excuse else wait.allowed_ns()
         due_ns = min(max(ends_ns, wait.since_ns) + allowed_ns, ends_ns + LATE_MAX_NS)
-        if wait.step is Step.LOST and wait.stalled_until_ns > wait.since_ns:
+        if wait.step is Step.LOST and (wait.lost_in_freeze or wait.stalled_until_ns > wait.since_ns):
             due_ns = max(due_ns, wait.stalled_until_ns + AFTER_STALL_NS)
         if now > due_ns + THREADS_NS:
             self._fail(
@@ -235,6 +239,7 @@ class Waits:
 
     def _lose(self, wait: Wait) -> None:
         self._begin_step(wait, Step.LOST)
+        wait.lost_in_freeze = self.recent_stall_ns() >= FREEZE_NS
         self.releasing(wait.owner, wait.call.keys)
 
     def reply_read(self, wire: Wire, opcode: int, ident: int) -> None:
