@@ -337,6 +337,24 @@ def test_unreadable_members_close_only_the_link() -> None:
     assert follower.up.snapshots.receivers == {}
 
 
+@pytest.mark.skipif(is_compiled(), reason="replaces a method")
+def test_snapshot_on_a_link_of_the_previous_domain_raises_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A recovery can form the next domain between the link's handshake and its first frame."""
+    cluster, previous = formed(), "00000000000000bb"
+    leader, follower = cluster.leader, cluster.followers[0]
+    receive, links = follower.up.snapshots.receive, []
+
+    def receive_late(peer, link, *frame):
+        links.append(link)
+        facts = msgspec.structs.replace(peer.facts, domain=previous)
+        receive(msgspec.structs.replace(peer, facts=facts), link, *frame)
+
+    monkeypatch.setattr(follower.up.snapshots, "receive", receive_late)
+    lines = len(follower.lines)
+    send_snapshot(follower, leader, begin(previous, Members().encode()))
+    assert (len(links), follower.lines[lines:], follower.up.snapshots.receivers) == (1, [], {})
+
+
 def test_leader_discards_a_snapshot() -> None:
     """Its log is complete, and its lock manager refers to the current table."""
     cluster = formed()
