@@ -106,6 +106,8 @@ class Process:
         """The start of the earliest iteration that may have decided the commands proposed now."""
         self.gate_closed_since_decided = False
         """Since then the clock gate has been closed, or requests have been deferred."""
+        self.paused_since_decided: set[bytes] = set()
+        """The keys that were paused since then. A pause can end between a release and the check of its command."""
         self._profile = profile
         self._observe = observer.after_iteration
         self._observe_exit = observer.before_exit
@@ -142,6 +144,9 @@ class Process:
         carried_over = lead is not None and (lead.lock_manager.proposals.has_pending or bool(lead._entries))
         if not carried_over:
             self.decided_from_ns = self.iteration_began_ns
+            self.paused_since_decided.clear()
+        if lead is not None:
+            self.paused_since_decided.update(lead.lock_manager.pauses.keys)
         # The lock manager still has the previous iteration's gate.
         closed = lead is not None and not lead.lock_manager.gate_open
         self.gate_closed_since_decided = held or (carried_over and (closed or self.gate_closed_since_decided))
