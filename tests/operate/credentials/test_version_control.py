@@ -4,6 +4,7 @@ import codecs
 import errno
 import os
 import shutil
+import time
 from itertools import count
 from pathlib import Path
 
@@ -139,6 +140,19 @@ def test_clone_with_the_clusters_tokens_under_another_revision_revokes(clones, p
         assert "out of date" not in printed(f"token remove {name} --yes --dir {clones.clones['node-1']}").err
     clones.load("node-1")
     assert names(clones.newest()) == {"shop"}
+
+
+def test_revocation_outranks_the_same_tokens_from_a_clone_with_a_fast_clock(clones, printed, monkeypatch):
+    Path("secret").write_text("the-secret-of-the-shop")
+    time_ns = time.time_ns
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time_ns", lambda: time_ns() + 3600 * 10**9)
+        printed(f"token add --name shop --from secret --dir {clones.clones['node-1']}")
+    for name in ("node-2", "node-3"):
+        printed(f"token add --name shop --from secret --dir {clones.clones[name]}")
+    printed(f"token remove leaked --yes --dir {clones.clones['node-2']}")
+    clones.load("node-2")
+    assert names(clones.newest()) == {"billing", "shop"}
 
 
 def test_revocation_that_leads_back_to_a_clones_older_tokens_stays(clones, printed):
