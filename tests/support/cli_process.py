@@ -83,3 +83,14 @@ def dev(*options):
             yield process, json.loads(process.stdout.readline())
         finally:
             process.kill()
+
+
+def full_pipe() -> tuple[int, int]:
+    """Return the reading and the writing end of a pipe on which the next write blocks."""
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with contextlib.suppress(BlockingIOError):
+        while os.write(writer, bytes(4096)):
+            pass
+    os.set_blocking(writer, True)
+    return reader, writer

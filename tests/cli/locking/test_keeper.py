@@ -15,7 +15,7 @@ from unittest import mock
 
 import pytest
 
-from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, command, on_terminal
+from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, command, full_pipe, on_terminal
 from tests.support.source_tree import PROJECT
 from tests.support.waiting import until_sync
 from ticketing import TicketBroker
@@ -196,12 +196,7 @@ def test_lock_is_released_if_the_caller_dies_before_the_token_is_printed(ticketi
 
 
 def test_lock_is_released_if_the_command_dies_while_the_token_is_printed(ticketing, key, inspect):
-    reader, writer = os.pipe()
-    os.set_blocking(writer, False)
-    with contextlib.suppress(BlockingIOError):
-        while os.write(writer, bytes(4096)):
-            pass
-    os.set_blocking(writer, True)
+    reader, writer = full_pipe()
     with open(reader, "rb") as pipe:  # noqa: PTH123
         with ticketing.start("acquire", key, *KEEP, "--lease", 250, stdout=writer) as step:
             os.close(writer)

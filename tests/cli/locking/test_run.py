@@ -1,6 +1,5 @@
 """`ticketing run` and the examples of its pages, against a real node."""
 
-import contextlib
 import json
 import os
 import re
@@ -17,7 +16,7 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from tests.support.cli_process import TIMEOUT_S, Ticketing, on_terminal
+from tests.support.cli_process import TIMEOUT_S, Ticketing, full_pipe, on_terminal
 from tests.support.cluster import wait_status
 from tests.support.threaded_server import ThreadedServer
 from tests.support.waiting import until_async, until_sync
@@ -394,12 +393,7 @@ def test_job_gets_the_callers_locale(standalone, locale):
 
 
 def test_full_stderr_pipe_delays_neither_the_kill_nor_the_release(ticketing):
-    reader, writer = os.pipe()
-    os.set_blocking(writer, False)
-    with contextlib.suppress(BlockingIOError):
-        while os.write(writer, bytes(4096)):
-            pass
-    os.set_blocking(writer, True)
+    reader, writer = full_pipe()
     options = ["--max-time", "0.5", "--grace", "0.2", "--lease", "200"]
     command = [
         f"{BIN}/ticketing",
