@@ -1,5 +1,6 @@
 """The files of older versions open whole, whatever interrupts the conversion. The git history has those versions."""
 
+import asyncio
 import itertools
 import json
 import os
@@ -11,6 +12,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple, get_type_hints
 
 import pytest
@@ -20,11 +22,12 @@ from tests.server.history.grants import set_free
 from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
 from tests.support.sampling import sample
 from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import GrantRow
+from ticketing.node.admin.recorder import RELEASED, GrantRow
 from ticketing.raft.types import MIB
 from ticketing.server.history import store as store_module
 from ticketing.server.history.connection import Connection
 from ticketing.server.history.store import DAMAGED_FILE, FOLDER, OLD_FILE, HistoryStore
+from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.settings import HistorySettings
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("commit", ["3d251aa9"], ids=["1.9.0"])]
@@ -287,6 +290,43 @@ def test_rollback_names_what_it_lacks_and_a_second_upgrade_has_everything(old_ve
     (again,) = converted(folder)
     assert (again["export"]["grants"], again["events"]) == (whole["export"]["grants"], whole["events"])
     assert all(gap in again["export"]["gaps"] for gap in whole["export"]["gaps"])
+
+
+@pytest.mark.usefixtures("one_span_a_write")
+@pytest.mark.parametrize("evicts", [True, False])
+def test_second_upgrade_names_the_grants_that_the_older_version_evicted(old_version, store, tmp_path, evicts):
+    (whole,) = old_version(tmp_path / "whole")
+    old_version(tmp_path, end=SECONDS - 1)
+    with closing(sqlite3.connect(tmp_path / FOLDER / OLD_FILE)) as db, db:
+        db.execute("UPDATE events SET time_ms = time_ms - 60000 WHERE id = 1")
+    store.write([], END_MS)
+    store.close()
+    old_version(tmp_path, first=SECONDS - 1)
+    if evicts:  # As at the size limit, which keeps the events and the rare outcomes for longer.
+        until_ms = random_history.START_MS + 1_000 * HALF
+        with closing(sqlite3.connect(tmp_path / FOLDER / OLD_FILE)) as db, db:
+            db.execute("DELETE FROM grants WHERE outcome <= ? AND last_ms <= ?", (RELEASED, until_ms))
+            db.execute("UPDATE progress SET since_ms = ?", (until_ms + 1,))
+    convert(store)
+    export = exported(store)
+    assert_names_what_it_lacks(export, whole["export"])
+    assert (export == whole["export"]) == (not evicts)
+
+
+async def test_export_continues_in_the_first_second_after_the_upgrade(old_version, tmp_path):
+    grants = old_version(tmp_path)[0]["export"]["grants"]
+    history = SimpleNamespace(record=lambda: None, take=list)
+    node = SimpleNamespace(
+        history=history, events=SimpleNamespace(read=lambda *_: SimpleNamespace(events=[]))
+    )
+    worker = HistoryWorker(node, tmp_path, HistorySettings(max_age_ms=1 << 50), print, str)
+    running = asyncio.create_task(worker.run())
+    try:
+        page = await worker.read(lambda store: page_of(store, Search(), grants[-2]["token"]), flush=False)
+    finally:
+        running.cancel()
+        await worker.close(saving=False)
+    assert page["grants"][-1] == grants[-1]
 
 
 @pytest.mark.usefixtures("one_span_a_write")

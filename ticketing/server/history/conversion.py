@@ -91,10 +91,12 @@ class Conversion:
     def _begin(self, previous: Progress | None) -> Progress:
         old, database = self._file, self._database
         if previous and previous.below and previous.to_ms:
+            # The older version may have deleted grants that were not converted yet. Only `since_ms` shows that,
+            # because events and rare outcomes outlive the other grants.
+            from_ms = max(previous.from_ms, database.recorded_period()[0])
             kept_ms = old.since_ms or previous.to_ms
-            # The older version may have deleted grants that were not converted yet.
-            if previous.from_ms < min(self.oldest_ms, kept_ms):
-                database.add_gap(previous.from_ms, min(previous.to_ms, kept_ms), "not_recorded")
+            if from_ms < kept_ms and from_ms <= previous.to_ms:
+                database.add_gap(from_ms, min(previous.to_ms, kept_ms), "not_recorded")
         for page in old.events():
             rows = [{"id": number, "time_ms": time_ms, "event": event} for number, time_ms, event in page]
             database.db.executemany(_ADD_EVENT, rows)
