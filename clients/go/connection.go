@@ -68,21 +68,7 @@ func (b *Broker) connect(sl *slot) {
 	}
 }
 
-// open returns an authenticated connection. A handshake whose first line waited through a freeze says nothing about
-// the connection, so open repeats it. It accepts the repeat however long that takes, so that a process that freezes
-// often still connects.
-func (b *Broker) open(sl *slot, t target) (*connection, greeting, *Error) {
-	c, g, failure := b.openOnce(sl, t)
-	if g.firstLine < doubtAfter {
-		return c, g, failure
-	}
-	if failure == nil {
-		c.close()
-	}
-	return b.openOnce(sl, t)
-}
-
-func (b *Broker) openOnce(sl *slot, t target) (c *connection, g greeting, failure *Error) {
+func (b *Broker) open(sl *slot, t target) (c *connection, g greeting, failure *Error) {
 	host, port, _ := net.SplitHostPort(sl.address)
 	ip, err := netip.ParseAddr(host)
 	ips := []netip.Addr{ip}
@@ -172,13 +158,15 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 	if _, err := c.stream.Write(wire.Response(token, g.Nonce)); err != nil {
 		return g, newError(ErrNotConnected, "cannot send the handshake: %v", rootCause(err))
 	}
-	line, failure = c.readLine("reply to the handshake", "")
-	g.firstLine = elapsed() - sentAt
-	if failure != nil {
+	if line, failure = c.readLine("reply to the handshake", ""); failure != nil {
 		return g, failure
 	}
+	firstLine := elapsed() - sentAt
+	if firstLine >= doubtAfter {
+		g.frozenAt = sentAt + stepTimeout // A running process would have given up then.
+	}
 	// Each of the two steps takes a round trip or more, and a stall of this process lengthens only one.
-	g.roundTrip = min(sentAt-c.dialledAt, g.firstLine)
+	g.roundTrip = min(sentAt-c.dialledAt, firstLine)
 	switch first, _, _ := wire.Decode([]byte(line + "\n")); first.Op {
 	case wire.KeepAlive, wire.Leader:
 		g.leader = first.Text

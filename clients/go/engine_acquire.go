@@ -86,6 +86,7 @@ func (e *engine) dispatch(a *acquire) {
 	if isClosed(a.done) || a.session != nil || a.check != nil {
 		return
 	}
+	e.doubtFrozenHandshakes(a.began)
 	s := e.current
 	if s == nil && e.leader == "" && a.refusals == 0 && !a.try() && !e.tooLate(a) {
 		s = e.anyMember()

@@ -140,7 +140,7 @@ type greeting struct {
 	leader   string // according to this node
 	verified bool   // TLS verified the node's certificate
 
-	firstLine time.Duration // from the response to the banner until the wait for the first line ended
+	frozenAt  instant       // within the freeze that the first line waited through, or 0
 	roundTrip time.Duration // that of the handshake, until the session measures a shorter one
 }
 

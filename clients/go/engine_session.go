@@ -287,6 +287,24 @@ func (e *engine) thaw() {
 	e.reroute()
 }
 
+// doubtFrozenHandshakes doubts the sessions that have shown no life since a freeze in their handshake, if a call began
+// after that freeze. Earlier calls use them, because a replacement could come too late.
+func (e *engine) doubtFrozenHandshakes(began instant) {
+	for _, s := range e.sessions {
+		// What was waiting behind the first line is read at once.
+		if s.frozenAt == 0 || began < s.frozenAt || s.readAt >= s.openedAt+drainTime {
+			continue
+		}
+		s.frozenAt, s.stale, s.silent = 0, true, true
+		s.link.drain()
+		e.redial(s.slot)
+		if s == e.current {
+			e.current = e.leaderSession((*session).healthy)
+			e.openWindow()
+		}
+	}
+}
+
 // replace moves to the session that was dialled because old is in doubt.
 func (e *engine) replace(old, s *session) {
 	if e.leads(s) && e.current == nil {

@@ -29,6 +29,9 @@ _NOT_FOR_RUST = _NOT_FOR_FIRST_LIBRARIES | {
     "after `V`, the library waits only for the handover, and starts no longer search": (
         "a_try_waits_for_an_open_dial_although_most_addresses_are_stale",
     ),
+    "after a freeze in the handshake, every call waits for a keep-alive or a replacement": (
+        "a_call_that_waited_through_a_freeze_needs_no_second_handshake",
+    ),
 }
 EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_RUST).values() for name in names}
 

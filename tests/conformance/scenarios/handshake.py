@@ -244,18 +244,21 @@ async def a_server_before_0_2_0_is_refused_by_name(ctx: Context) -> None:
 
 
 @contextlib.asynccontextmanager
-async def frozen_before_the_first_line(server: Server, driver: Driver, seconds: float) -> AsyncIterator[None]:
-    """Freeze the client, send its first lines, and cut the connections. The block runs before it wakes."""
+async def frozen_before_the_first_line(
+    server: Server, driver: Driver, seconds: float, *, cut: bool = True
+) -> AsyncIterator[None]:
+    """Freeze the client, and send its first lines. The block runs before it wakes."""
     await server.until(
         lambda: sum(each.response is not None for each in server.sessions) >= 2, "two responses"
     )
     with driver.frozen():
         await asyncio.sleep(0.1)
-        server.holds_first_line = False
         for session in server.sessions:
             if session.response is not None:
                 session.first_line()
-        server.cut()
+        if cut:
+            server.cut()
+        server.holds_first_line = not cut  # Only one kind of connection works: the old or the new.
         await asyncio.sleep(seconds - 0.1)
         yield
 
@@ -267,6 +270,18 @@ async def a_first_line_that_waited_through_a_freeze_is_not_trusted(ctx: Context)
     await broker.ready(0)
     async with frozen_before_the_first_line(server, driver, DOUBT_S + 1):
         lock = broker.lock("key", wait=0)
+    assert await (await lock.ticket()).released()
+
+
+@scenario("dead-connections-and-frozen-processes")
+async def a_call_that_waited_through_a_freeze_needs_no_second_handshake(ctx: Context) -> None:
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True, answers=serve)
+    server.keeps_alive = False  # A keep-alive would end any doubt.
+    broker = await ctx.broker(server, driver=driver)
+    lock = broker.lock("key", wait=DOUBT_S + 3)
+    await broker.ready(0)
+    async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
+        pass
     assert await (await lock.ticket()).released()
 
 
@@ -283,22 +298,3 @@ async def a_stall_in_the_handshake_does_not_count_as_the_round_trip(ctx: Context
     began = now()
     assert await broker.lock("key", wait=0.1).kind() == "timeout"
     assert now() - began < stall_s
-
-
-@scenario("dead-connections-and-frozen-processes")
-async def a_process_that_is_frozen_in_every_handshake_still_connects(ctx: Context) -> None:
-    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True)
-    broker = await ctx.broker(server, driver=driver)
-    await broker.ready(0)
-
-    def held() -> list[Session]:
-        return [each for each in server.sessions if each.response and not each.opened.is_set()]
-
-    for _ in range(2):
-        await server.until(lambda: len(held()) >= 2, "two responses")
-        with driver.frozen():
-            await asyncio.sleep(0.1)
-            for session in held():
-                session.first_line()
-            await asyncio.sleep(DOUBT_S + 0.5)
-    assert await broker.ready()

@@ -167,11 +167,3 @@ def test_a_call_cannot_follow_redirects_for_ever():
 def test_input_that_waited_through_a_freeze_shows_no_life():
     assert waiting(stall_ms=3900).failed == set()
     assert waiting(stall_ms=4100).failed == {"no acquire on a session in doubt"}
-
-
-def test_a_process_that_freezes_in_a_second_handshake_may_use_that_session():
-    process = Process(stall_ms=4100)
-    process.connect(stall_ms=4100)
-    process.call(1)
-    process.send()
-    assert process.failed == set()

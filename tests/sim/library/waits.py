@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, World
 from ticketing.protocol import frames
-from ticketing.units import NEVER_NS
 
 if TYPE_CHECKING:
     from tests.sim.library.calls import Call, Signature
@@ -126,8 +125,6 @@ class Waits:
         """When each acquire was sent, by owner."""
         self._blocked_until_ns = 0
         self._stall_from_ns = self._stall_until_ns = 0
-        self.frozen_handshake_ns = NEVER_NS
-        """When a handshake of this process first ended after a freeze."""
 
     def is_open(self, signature: Signature) -> bool:
         return signature in self._waits
@@ -224,7 +221,8 @@ class Waits:
         self.sent_ns[owner] = self._world.now
         if (wait := self._waits.get(signature)) is None:
             return
-        # No program can prevent a stall between its look at the connection and its write.
+        # No program can prevent a stall between its look at the connection and its write. A call that has waited
+        # through a freeze may also use a session whose first line did.
         if wire.is_stale and not wait.stalled_until_ns:
             self._fail("no acquire on a session in doubt", f"{wait.call}, on {wire.label}")
         wait.owner = owner

@@ -76,7 +76,10 @@ class Dispatcher:
         pool = self.pool
         request.session = None
         session = pool.leader_session
-        if not self.closing and (session is None or (now or self.clock()) >= session.health.trusted_until_ns):
+        usable = session is not None and (
+            (now or self.clock()) < session.health.trusted_until_ns or session.shared_freeze_with(request)
+        )
+        if not (usable or self.closing):
             pool.start()
             session = pool.choose(leader_only=request.leader_only)
         if self.closing:

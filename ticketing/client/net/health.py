@@ -52,6 +52,10 @@ class Health:
         self.heard(now, data)
         self.trusted_until_ns = self.trusted_until_ns or now
 
+    def doubt_at_next_check(self) -> None:
+        """Record that the latest input was old, but leave the connection to the calls that wait for it already."""
+        self.trusted_until_ns = self.heard_ns
+
     def check(self, now: int) -> None:
         """Doubt the connection if a keep-alive is missing."""
         if now >= self.trusted_until_ns:

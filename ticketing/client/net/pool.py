@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from ticketing.client.net.connection import REDIAL, Connection
+from ticketing.client.net.connection import Connection
 from ticketing.client.net.domain import DomainMatch, DomainTracker
 from ticketing.client.net.reasons import CertificateExpired, CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
@@ -169,9 +169,8 @@ class ConnectionPool:
             # Behind a tunnel, a hinted loopback port may belong to an unrelated local cluster.
             session.close(PROTOCOL, "the hinted address belongs to another cluster")
             return
-        if connection.must_repeat_handshake(session):
-            session.close(REDIAL, "this process was frozen in the handshake")
-            return
+        if session.frozen_ns:
+            session.health.doubt_at_next_check()
         connection.mark_established(session.node)
         self._settings.logger.debug("%s: session open, leader %s", session.address, leader)
         self.sessions.append(session)

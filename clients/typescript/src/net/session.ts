@@ -16,7 +16,7 @@ import { Alarm, freezes, noticeFreeze } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
 import { nextTick } from "../runtime/host.js";
 import { randomId } from "../runtime/ids.js";
-import { type Connection, DOUBT_MS } from "./dial.js";
+import type { Connection } from "./dial.js";
 
 /** What waits for the reply to an acquire. */
 export interface AcquireCaller {
@@ -46,6 +46,7 @@ export interface SessionEvents {
   closed(session: Session, reason: TicketError): void;
 }
 
+const DOUBT_MS = 4000;
 const SILENCE_MS = 10_000;
 const RETIRED_CHECK_MS = 100;
 /** Writing early lets the leader work while the remaining callers of this turn run. */
@@ -82,7 +83,7 @@ export class Session {
   #stamp: Stamp = { at: 0 };
   #readAt = this.openedAt;
   /** The number of freezes that fresh bytes have followed. */
-  #freezesSurvived = freezes.count;
+  #freezesSurvived: number;
   #overdueAt: number | undefined;
   #servedAt = -Infinity;
   /** Whether the node has said since then that it does not lead. */
@@ -91,7 +92,7 @@ export class Session {
   #lastProbe: Stamp = { at: this.openedAt };
 
   constructor(
-    { socket, banner, roundTripMs }: Connection,
+    { socket, banner, roundTripMs, freezesBefore }: Connection,
     hello: Buffer,
     private readonly events: SessionEvents,
   ) {
@@ -100,6 +101,7 @@ export class Session {
     this.exactWaits = banner.exactWaits;
     this.leaderless = banner.leaderless;
     this.#socket = socket;
+    this.#freezesSurvived = freezesBefore;
     this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
     if (banner.queueFull) this.#write(encodeReadsQueueFull(), this.openedAt);

@@ -164,6 +164,7 @@ final class Acquire extends Request {
 
   /** A try-lock goes only to the leader, because any other node would cost it a setback. */
   private @Nullable Session route() {
+    engine.doubtFrozenHandshakes(began);
     return wait == 0 ? engine.pool.leaderSession() : engine.pool.route(!redirected);
   }
 

@@ -38,11 +38,8 @@ final class Dial {
   private static final long NEXT_ADDRESS = 250 * Time.MS;
   private static final Duration FUTURE_MAX = Duration.ofDays(60);
 
-  /**
-   * {@code firstLine} is the time from the response to the banner until the first line was read.
-   */
-  record Opened(
-      Link link, Banner banner, @Nullable String leader, long roundTrip, long firstLine) {}
+  /** {@code frozenAt} is the {@link Session#frozenAt}. */
+  record Opened(Link link, Banner banner, @Nullable String leader, long roundTrip, long frozenAt) {}
 
   /** The node refuses new sessions, because it is stopping. */
   static final class Stopping extends IOException {
@@ -70,18 +67,6 @@ final class Dial {
 
   /** Returns an authenticated connection. A permanent failure is a {@link TicketException}. */
   static Opened open(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
-      throws IOException {
-    Opened opened = openOnce(slot, hosts, target);
-    if (opened.firstLine < Session.DOUBT) {
-      return opened;
-    }
-    // The first line waited through a freeze, in which the connection may have died. The repeat is
-    // accepted however long it takes, so that a process that freezes often still connects.
-    Link.closeQuietly(opened.link.channel);
-    return openOnce(slot, hosts, target);
-  }
-
-  private static Opened openOnce(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
       throws IOException {
     String address = slot.address;
     for (String token : target.tokens()) {
@@ -238,8 +223,9 @@ final class Dial {
     long firstLine = Time.now() - sentAt;
     // Each of the two steps takes a round trip or more, and a stall lengthens only one.
     long roundTrip = Math.min(STEP, Math.min(sentAt - dialledAt, firstLine));
-    return new Opened(
-        link, banner, last.isEmpty() ? null : last.substring(1), roundTrip, firstLine);
+    // A running process would have given up at the end of the step.
+    long frozenAt = firstLine >= Session.DOUBT ? sentAt + STEP : Time.NEVER;
+    return new Opened(link, banner, last.isEmpty() ? null : last.substring(1), roundTrip, frozenAt);
   }
 
   private static IOException refusal(String line) {

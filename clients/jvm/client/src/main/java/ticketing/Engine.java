@@ -84,6 +84,22 @@ final class Engine {
     }
   }
 
+  /**
+   * Doubts the sessions that have shown no life since a freeze in their handshake, if a call began
+   * after that freeze. Earlier calls use them, because a replacement could come too late.
+   */
+  void doubtFrozenHandshakes(long began) {
+    for (Session session : pool.sessions) {
+      // What was waiting behind the first line is read at once.
+      if (began >= session.frozenAt && session.heardAt < session.openedAt + TICK) {
+        session.frozenAt = Time.NEVER;
+        session.staleness = 2;
+        pool.beginSearch();
+        routesChanged();
+      }
+    }
+  }
+
   long newId() {
     if (!entropy.hasRemaining()) {
       random.nextBytes(entropy.clear().array());

@@ -399,6 +399,7 @@ final class EventLoop implements Shell {
 
   private void attach(Pool.Slot slot, Dial.Opened opened) {
     Session session = new Session(slot, opened.banner(), opened.roundTrip(), engine.timers.now);
+    session.frozenAt = opened.frozenAt();
     links.put(session, opened.link());
     engine.opened(session, opened.leader());
     engine.received(session, opened.link().input);

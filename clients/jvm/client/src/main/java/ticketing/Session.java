@@ -58,6 +58,9 @@ final class Session {
    */
   int staleness;
 
+  /** A moment within the freeze that the first line waited through, if any. */
+  long frozenAt = Time.NEVER;
+
   /** Whether the node has ended the session, and does not lead. */
   boolean handedOver;
 
