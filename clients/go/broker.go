@@ -193,7 +193,12 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 		var err *Error
 		var changed chan struct{}
 		ended := ctx.Err()
+		deadline, limited := ctx.Deadline()
+		hasTime := ended == nil && (!limited || time.Until(deadline) >= tryWindow)
 		b.do(func(e *engine) {
+			if hasTime { // A short wait that follows would have none for a replacement.
+				e.doubtFrozenHandshakes(e.now)
+			}
 			switch {
 			case e.closing:
 				err = closedError()

@@ -53,6 +53,8 @@ export type OnceResult<T> =
   { readonly ran: true; readonly value: T } | { readonly ran: false; readonly value?: undefined };
 
 const BROKER_OPTIONS = ["addrs", "token", "tls", "name", "logger", "onEvent", "allowFutureDomain"];
+/** A node writes at least this often. */
+const KEEP_ALIVE_MS = 3000;
 
 /** How `fromConfig` tells the constructor where the settings came from. */
 const sources = new WeakMap<BrokerOptions, SettingsSource>();
@@ -271,12 +273,18 @@ export class TicketBroker {
     const { signal } = options;
     const { cluster, closeObservers } = this.#client;
     const freezesBefore = noticeFreeze(now());
+    const proofDue = now() + timeoutMs - KEEP_ALIVE_MS;
+    const isReady = (time: number) => {
+      const session = cluster.leaderSession(time, freezesBefore);
+      // Wait for a proven session if there is time, because a short wait that follows would have none.
+      return session !== undefined && !(session.isUnproven && time <= proofDue);
+    };
     let check = () => {};
     const ready = new Promise<void>((resolve, reject) => {
       check = () => {
         if (signal?.aborted) reject(signal.reason);
         else if (this.#client.closing) reject(brokerClosed());
-        else if (cluster.leaderSession(now(), freezesBefore)) resolve();
+        else if (isReady(now())) resolve();
         else if (cluster.refusal) reject(cluster.refusal);
       };
     });

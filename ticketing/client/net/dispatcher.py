@@ -27,6 +27,7 @@ from ticketing.client.net.requests import (
     Retryable,
 )
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
+from ticketing.client.net.search import SEARCH_NS
 from ticketing.client.net.session import FLUSH_S, RESPONSE_NS, Session, SessionListener
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
@@ -282,11 +283,15 @@ class Dispatcher:
     async def wait_ready(self, timeout_ns: int) -> bool:
         """Wait for a session to the leader. Give up early if the token is rejected or the broker closes."""
         self.pool.start()
+        end_ns = self.clock() + timeout_ns
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_ns / SECOND):
                 while not (self.pool.is_ready or self.pool.token_refused or self.closing):
                     self._changed.clear()
                     await self._changed.wait()
+                    # A short wait that follows would have no time for a replacement.
+                    if self.clock() + SEARCH_NS <= end_ns:
+                        self.pool.doubt_frozen_handshakes()
         return self.pool.is_ready
 
     async def wait_for_successor(self, cancel: Retryable, end_ns: int) -> bool:

@@ -130,6 +130,12 @@ class ConnectionPool:
         self._rotation += 1
         return usable[self._rotation % len(usable)]
 
+    def doubt_frozen_handshakes(self) -> None:
+        """Doubt the sessions that have shown no life since a freeze in their handshake."""
+        now = self._settings.clock()
+        for session in [each for each in self.sessions if each.frozen_ns]:
+            session.check_health(now)
+
     def last_resort(self, *, repeat: bool) -> Session | None:
         """Return a session to the leader that is in doubt, for a release, extension or cancel.
 

@@ -84,6 +84,7 @@ export class Session {
   #readAt = this.openedAt;
   /** The number of freezes that fresh bytes have followed. */
   #freezesSurvived: number;
+  readonly #freezesAtOpening = noticeFreeze(this.openedAt);
   #overdueAt: number | undefined;
   #servedAt = -Infinity;
   /** Whether the node has said since then that it does not lead. */
@@ -116,6 +117,11 @@ export class Session {
   /** Whether the connection may be dead, by the specification's three causes. */
   inDoubt(time: number): boolean {
     return noticeFreeze(time) !== this.#freezesSurvived || this.isQuiet(time);
+  }
+
+  /** Whether the first line waited through the latest freeze, and no fresh bytes have followed. */
+  get isUnproven(): boolean {
+    return this.#freezesAtOpening === freezes.count && this.#freezesSurvived !== freezes.count;
   }
 
   /** Whether a keep-alive or a reply is missing. */

@@ -13,7 +13,7 @@ import ticketing.TicketException.Kind;
 
 /** Decides which addresses to dial, which node leads, and which session carries a request. */
 final class Pool {
-  private static final long SEARCH = 3 * Time.SECOND;
+  static final long SEARCH = 3 * Time.SECOND;
   private static final long SILENCE = 10 * Time.SECOND;
   private static final long DEPOSED = 2 * Time.SECOND;
   private static final int LEARNED_MAX = 8;

@@ -16,6 +16,10 @@ final class Readiness extends Request {
   @Override
   void dispatch() {
     TicketException refusal = engine.closing ? TicketException.closed() : engine.pool.refusal();
+    if (deadline - timers.now >= Pool.SEARCH) {
+      // A short wait that follows would have no time for a replacement.
+      engine.doubtFrozenHandshakes(timers.now);
+    }
     boolean ready = engine.pool.leaderSession() != null;
     // An untrusted certificate counts as not ready, because a new CA file can cure it.
     if (engine.closing || refusal != null && refusal.kind() != Kind.IO) {
