@@ -40,7 +40,7 @@ class Process:
 
     def call(self, wait_s, *, blocking=False):
         app, now = SimpleNamespace(name="app"), self.world.now
-        self._call = Call(
+        self.current = Call(
             (b"k",),
             began_ns=now,
             app=app,
@@ -49,10 +49,10 @@ class Process:
             highest_token=0,
             blocking=blocking,
         )
-        self.waits.began(self._call)
+        self.waits.began(self.current)
 
     def send(self):
-        self.wire.sent(frames.encode_w(self._call.wait_ns // S, 1, OWNER, [b"k"], 0, 0, 0))
+        self.wire.sent(frames.encode_w(self.current.wait_ns // S, 1, OWNER, [b"k"], 0, 0, 0))
 
     def reply(self, opcode, ident=OWNER):
         self.waits.reply_read(self.wire, opcode, ident)
@@ -128,6 +128,18 @@ def test_a_request_that_was_lost_during_a_stall_gets_that_time_too_and_a_later_o
         process.sleep(2000 + running_ms)
         process.wire.closed()
         assert process.allowed_ms() == allowed_ms
+
+
+@pytest.mark.parametrize(("retried", "allowed_ms"), [(False, 600), (True, 2100)])
+def test_only_a_call_that_may_have_changed_threads_outlasts_the_answer_to_its_cancel(retried, allowed_ms):
+    """Seed 101270: after `on_retry`, the call waited for its own cancel, on a thread without a session."""
+    process = waiting()
+    process.wire.closed()
+    process.current.retried = retried
+    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
+    process.sleep(6000)
+    process.reply(frames.NOT_HELD)
+    assert process.allowed_ms() == allowed_ms
 
 
 def test_a_blocked_loop_explains_no_late_blocking_call():

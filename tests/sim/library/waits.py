@@ -70,9 +70,16 @@ class Wait:
     stalled_until_ns: int = 0
     lost_in_freeze: bool = False
     """The process noticed the loss of the request as soon as a freeze had ended."""
+    own_cancel_due_ns: int = 0
+    """Until then the call may wait for its own copy of a cancel that another thread has had answered."""
     owner: int = 0
     wire: Wire | None = None
     """The connection of the latest request, which has that owner."""
+
+    def cancel_due_ns(self) -> int:
+        """Return until when a stall prolongs the cancel of a lost request, or 0."""
+        met_stall = self.lost_in_freeze or self.stalled_until_ns > self.since_ns
+        return self.stalled_until_ns + AFTER_STALL_NS if met_stall else 0
 
     def allowed_ns(self) -> int:
         grace_ns = GRACE_NS + self.round_trip_ns
@@ -144,8 +151,10 @@ class Waits:
         has_no_excuse = wait.step is Step.UNSENT and self._calm_since(wait.call.began_ns)
         allowed_ns = 0 if has_no_excuse else wait.allowed_ns()
         due_ns = min(max(ends_ns, wait.since_ns) + allowed_ns, ends_ns + LATE_MAX_NS)
-        if wait.step is Step.LOST and (wait.lost_in_freeze or wait.stalled_until_ns > wait.since_ns):
-            due_ns = max(due_ns, wait.stalled_until_ns + AFTER_STALL_NS)
+        if wait.step is Step.LOST:
+            due_ns = max(due_ns, wait.cancel_due_ns())
+        elif wait.step is Step.UNSENT:
+            due_ns = max(due_ns, wait.own_cancel_due_ns)
         if now > due_ns + THREADS_NS:
             self._fail(
                 "a wait ends on time",
@@ -248,6 +257,7 @@ class Waits:
         for wait in self._waits.values():
             if wait.step is Step.LOST:
                 if ident == wait.owner and opcode in CONFIRMATIONS:
+                    wait.own_cancel_due_ns = wait.cancel_due_ns() if wait.call.retried else 0
                     self._begin_step(wait, Step.UNSENT)
             elif wait.step in (Step.SENT, Step.BEHIND) and wait.wire is wire:
                 if ident == wait.owner:
