@@ -163,13 +163,7 @@ func (e *engine) anyMember() *session {
 // reroute chooses the session for new requests, and sends what was waiting for one. It must follow every
 // change to the leader, to the sessions or to their doubt.
 func (e *engine) reroute() {
-	before := e.current
-	if before == nil || !e.leads(before) || !before.healthy() {
-		e.current = e.leaderSession((*session).healthy)
-	}
-	if e.current == nil && before != nil {
-		e.openWindow()
-	}
+	e.chooseCurrent()
 	if slices.ContainsFunc(e.sessions, e.leads) {
 		e.repeatCommands(func(last *session) bool { return !e.leads(last) })
 	}
@@ -182,6 +176,17 @@ func (e *engine) reroute() {
 	}
 	e.flush()
 	e.planHunt()
+}
+
+// chooseCurrent keeps the current session while it is fit, and otherwise picks another or starts the search.
+func (e *engine) chooseCurrent() {
+	before := e.current
+	if before == nil || !e.leads(before) || !before.healthy() {
+		e.current = e.leaderSession((*session).healthy)
+	}
+	if e.current == nil && before != nil {
+		e.openWindow()
+	}
 }
 
 // flush offers the route to every acquire and inspection that waits for it.

@@ -277,8 +277,7 @@ func (e *engine) doubtNode(node string) {
 // thaw handles the end of a freeze, during which any connection may have died.
 func (e *engine) thaw() {
 	for _, s := range e.sessions {
-		s.stale, s.silent = true, true
-		s.link.drain()
+		s.doubtAfterFreeze()
 	}
 	for _, sl := range e.slots {
 		e.redial(sl)
@@ -295,14 +294,19 @@ func (e *engine) doubtFrozenHandshakes(began instant) {
 		if s.frozenAt == 0 || began < s.frozenAt || s.readAt >= s.openedAt+drainTime {
 			continue
 		}
-		s.frozenAt, s.stale, s.silent = 0, true, true
-		s.link.drain()
+		s.frozenAt = 0
+		s.doubtAfterFreeze()
 		e.redial(s.slot)
 		if s == e.current {
-			e.current = e.leaderSession((*session).healthy)
-			e.openWindow()
+			e.chooseCurrent()
 		}
 	}
+}
+
+// doubtAfterFreeze distrusts the session until bytes arrive that were not already waiting in its socket.
+func (s *session) doubtAfterFreeze() {
+	s.stale, s.silent = true, true
+	s.link.drain()
 }
 
 // replace moves to the session that was dialled because old is in doubt.
