@@ -24,6 +24,7 @@ import { explainTimeout, HolderLookups } from "./explanation.js";
 import { adopt, inspect, watch } from "./inspection.js";
 import { Access } from "./net/access.js";
 import { findConfig } from "./net/config.js";
+import { SEARCH_MS } from "./net/pool.js";
 import type { SettingsSource } from "./net/settings.js";
 import { claimRun } from "./once.js";
 import type {
@@ -53,8 +54,6 @@ export type OnceResult<T> =
   { readonly ran: true; readonly value: T } | { readonly ran: false; readonly value?: undefined };
 
 const BROKER_OPTIONS = ["addrs", "token", "tls", "name", "logger", "onEvent", "allowFutureDomain"];
-/** A node writes at least this often. */
-const KEEP_ALIVE_MS = 3000;
 
 /** How `fromConfig` tells the constructor where the settings came from. */
 const sources = new WeakMap<BrokerOptions, SettingsSource>();
@@ -273,7 +272,7 @@ export class TicketBroker {
     const { signal } = options;
     const { cluster, closeObservers } = this.#client;
     const freezesBefore = noticeFreeze(now());
-    const proofDue = now() + timeoutMs - KEEP_ALIVE_MS;
+    const proofDue = now() + timeoutMs - SEARCH_MS;
     const isReady = (time: number) => {
       const session = cluster.leaderSession(time, freezesBefore);
       // Wait for a proven session if there is time, because a short wait that follows would have none.

@@ -17,7 +17,8 @@ export interface PoolEvents {
 }
 
 const UNLISTED_MAX = 8;
-const GRACE_MS = 3000;
+/** For how long a try-acquire waits for a session with the leader. */
+export const SEARCH_MS = 3000;
 /** For how long a try-acquire follows a planned change of leader. */
 export const HANDOVER_MS = 1000;
 const FAST_SEARCHES = 20;
@@ -34,7 +35,7 @@ export class Pool {
   #sought: string | undefined;
   #searches = 0;
   #graceFrom = now();
-  #graceEnd = this.#graceFrom + GRACE_MS;
+  #graceEnd = this.#graceFrom + SEARCH_MS;
   /** A planned change of leader. Only the old leader's own word begins one, so a crash fails a try-acquire no later. */
   #handover: { readonly from: string | undefined; readonly at: number } | undefined;
 
@@ -50,7 +51,7 @@ export class Pool {
         // Neither a look-up nor a program that blocks its event loop at start-up uses up the time for connecting.
         const tookMs = now() - link.dialledAt;
         if (this.#delaysGrace(link)) {
-          this.#graceEnd = Math.max(this.#graceEnd, this.#graceFrom + GRACE_MS + tookMs);
+          this.#graceEnd = Math.max(this.#graceEnd, this.#graceFrom + SEARCH_MS + tookMs);
         }
         events.changed();
       },
@@ -97,7 +98,7 @@ export class Pool {
   /** Starts the time for which try-acquires wait for a connection to the leader. */
   startGrace(time: number): void {
     this.#graceFrom = Math.max(this.#graceFrom, time);
-    this.#graceEnd = Math.max(this.#graceEnd, time + GRACE_MS);
+    this.#graceEnd = Math.max(this.#graceEnd, time + SEARCH_MS);
   }
 
   /** A leader has given up its leadership. In a rolling restart, the next may be the node that has just come back. */
