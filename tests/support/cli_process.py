@@ -90,7 +90,7 @@ def full_pipe() -> tuple[int, int]:
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     with contextlib.suppress(BlockingIOError):
-        while os.write(writer, bytes(4096)):
+        while os.write(writer, b"\n" * 4096):
             pass
     os.set_blocking(writer, True)
     return reader, writer

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 
 from tests.conformance.context import Context, scenario
 from tests.conformance.server import KEEP_ALIVE_S, Request, Server
 from tests.conformance.wire import ACQUIRE
+from tests.support.cli_process import full_pipe
 
 SECTION = "dead-connections-and-frozen-processes"
 DOUBT_S = 4
@@ -167,12 +167,7 @@ async def a_try_lock_waits_for_a_reconnection(ctx: Context) -> None:
 
 @scenario("lease-end-and-release")
 async def a_log_that_nobody_reads_delays_no_extension(ctx: Context) -> None:
-    reader, writer = os.pipe()
-    os.set_blocking(writer, False)
-    with contextlib.suppress(BlockingIOError):
-        while True:
-            os.write(writer, b"\n" * 4096)
-    os.set_blocking(writer, True)
+    reader, writer = full_pipe()
     try:
         server = await ctx.server(answers=serve)
         broker = await ctx.ready_broker(server, driver=await ctx.own_driver(stderr=writer))

@@ -248,14 +248,15 @@ async def frozen_before_the_first_line(
     server: Server, driver: Driver, seconds: float, *, cut: bool = True
 ) -> AsyncIterator[None]:
     """Freeze the client, and send its first lines. The block runs before it wakes."""
-    await server.until(
-        lambda: sum(each.response is not None for each in server.sessions) >= 2, "two responses"
-    )
+
+    def held() -> list[Session]:
+        return [each for each in server.sessions if each.response is not None and not each.opened.is_set()]
+
+    await server.until(lambda: len(held()) >= 2, "two responses")
     with driver.frozen():
         await asyncio.sleep(0.1)
-        for session in server.sessions:
-            if session.response is not None:
-                session.first_line()
+        for session in held():
+            session.first_line()
         if cut:
             server.cut()
         server.holds_first_line = not cut  # Only one kind of connection works: the old or the new.
@@ -280,6 +281,19 @@ async def a_call_that_waited_through_a_freeze_needs_no_second_handshake(ctx: Con
     broker = await ctx.broker(server, driver=driver)
     lock = broker.lock("key", wait=DOUBT_S + 3)
     await broker.ready(0)
+    async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
+        pass
+    assert await (await lock.ticket()).released()
+
+
+@scenario("dead-connections-and-frozen-processes")
+async def a_call_survives_two_frozen_handshakes_in_a_row(ctx: Context) -> None:
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True, answers=serve)
+    broker = await ctx.broker(server, driver=driver)
+    await broker.ready(0)
+    async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5):
+        server.holds_first_line = True
+        lock = broker.lock("key", wait=4 * DOUBT_S)
     async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
         pass
     assert await (await lock.ticket()).released()
