@@ -196,7 +196,7 @@ def watch_steps(patch, on_step):
     connect, unlink = Connection.executescript, Path.unlink
 
     def traced(db, script):
-        reading = ("SELECT", "PRAGMA page", "PRAGMA freelist", "INSERT INTO events")
+        reading = ("SELECT", "PRAGMA page", "PRAGMA freelist")
         db.set_trace_callback(lambda text: text.strip().startswith(reading) or on_step(text))
         return connect(db, script)
 
@@ -204,6 +204,24 @@ def watch_steps(patch, on_step):
     patch.setattr(
         Path, "unlink", lambda path, **options: (on_step(f"unlink {path.name}"), unlink(path, **options))
     )
+
+
+def test_many_events_take_few_statements(old_version, store, tmp_path, monkeypatch):
+    # Each statement waits for the interpreter lock, so one for each event would stall a busy node's history.
+    count, steps = 2_500, []
+    events = [{"time_ms": END_MS, "number": number} for number in range(2 * count)]
+    old_version(tmp_path)
+    with closing(sqlite3.connect(tmp_path / FOLDER / OLD_FILE)) as db, db:
+        db.execute("DELETE FROM events")
+        db.executemany(
+            "INSERT INTO events VALUES (NULL, ?, ?)", [(END_MS, json.dumps(each)) for each in events[:count]]
+        )
+    watch_steps(monkeypatch, steps.append)
+    store.write([], END_MS, events[count:])
+    store.close()
+    with closing(sqlite3.connect(store.path)) as db:
+        assert [json.loads(each) for (each,) in db.execute("SELECT event FROM events ORDER BY id")] == events
+    assert len(steps) < 100
 
 
 @pytest.mark.usefixtures("one_span_a_write")

@@ -6,19 +6,18 @@ The old file loses a row only after the new file has been flushed to the disk.
 
 from __future__ import annotations
 
+import json
 import time
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ticketing.node.admin.recorder import Entry
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.old_file import OldFile
 
-# The first conversion keeps the ids, which are the positions of the pages.
-_ADD_EVENT = """INSERT INTO events SELECT max(:id, (SELECT coalesce(max(id), 0) + 1 FROM events)), :time_ms, :event
-    WHERE NOT EXISTS (SELECT 1 FROM events WHERE time_ms = :time_ms AND event = :event)"""
+_EVENTS_AT = "events WHERE time_ms IN (SELECT value FROM json_each(:times))"
 
 
 class Progress(NamedTuple):
@@ -98,14 +97,27 @@ class Conversion:
             if from_ms < kept_ms and from_ms <= previous.to_ms:
                 database.add_gap(from_ms, min(previous.to_ms, kept_ms), "not_recorded")
         for page in old.events():
-            rows = [{"id": number, "time_ms": time_ms, "event": event} for number, time_ms, event in page]
-            database.db.executemany(_ADD_EVENT, rows)
+            self._add_events(page)
         self._continue_period()
         progress = Progress(
             old.identity, TOKEN_LIMIT, min(self.oldest_ms, old.since_ms), old.last_ms_below(TOKEN_LIMIT)
         )
         self._store([], progress)
         return progress
+
+    def _add_events(self, page: list[Any]) -> None:
+        """Add the rows of `events` that an earlier conversion has not added."""
+        db = self._database.db
+        times = json.dumps([time_ms for _, time_ms, _ in page])
+        present = set(map(tuple, db.rows(["time_ms", "event"], _EVENTS_AT, {"times": times})))
+        last_id = db.value("SELECT max(id) FROM events") or 0
+        rows = []
+        for old_id, time_ms, event in page:
+            if (time_ms, event) not in present:
+                # The first conversion keeps the ids, which are the positions of the pages.
+                last_id = max(old_id, last_id + 1)
+                rows.append((last_id, time_ms, event))
+        db.insert("events", rows)
 
     def _continue_period(self) -> None:
         """Take over the position and the gaps of the time after the new file's last write."""
