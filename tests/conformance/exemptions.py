@@ -31,6 +31,7 @@ _NOT_FOR_RUST = _NOT_FOR_FIRST_LIBRARIES | {
     ),
     "after a freeze in the handshake, every call waits for a keep-alive or a replacement": (
         "a_call_that_waited_through_a_freeze_needs_no_second_handshake",
+        "a_wait_for_readiness_does_not_fail_for_lack_of_a_proof",
     ),
 }
 EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_RUST).values() for name in names}

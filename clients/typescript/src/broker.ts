@@ -273,8 +273,10 @@ export class TicketBroker {
     const { cluster, closeObservers } = this.#client;
     const freezesBefore = noticeFreeze(now());
     const proofDue = now() + timeoutMs - SEARCH_MS;
+    let sawLeader = false;
     const isReady = (time: number) => {
       const session = cluster.leaderSession(time, freezesBefore);
+      sawLeader ||= session !== undefined;
       // Wait for a proven session if there is time, because a short wait that follows would have none.
       return session !== undefined && !(session.isUnproven && time <= proofDue);
     };
@@ -292,6 +294,7 @@ export class TicketBroker {
     keepProcessAlive();
     check();
     await within(timeoutMs, ready, () => {
+      if (sawLeader && cluster.lastResort(now())) return; // Only the proof is missing.
       cluster.noteOutage();
       throw new TicketError("not_connected", `the broker is not ready: ${cluster.explain()}`);
     }).finally(() => {

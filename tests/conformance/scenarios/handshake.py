@@ -315,6 +315,18 @@ async def a_long_wait_for_readiness_proves_a_frozen_handshake(ctx: Context) -> N
     assert await (await broker.lock("key", wait=0.1).ticket()).released()
 
 
+@scenario("dead-connections-and-frozen-processes")
+async def a_wait_for_readiness_does_not_fail_for_lack_of_a_proof(ctx: Context) -> None:
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True)
+    server.keeps_alive = False
+    broker = await ctx.broker(server, driver=driver)
+    ready = asyncio.ensure_future(broker.ready(3 * DOUBT_S))
+    await broker.ready(0)
+    async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
+        pass
+    assert await ready
+
+
 @scenario("bounded-waits", alone=True)
 async def a_stall_in_the_handshake_does_not_count_as_the_round_trip(ctx: Context) -> None:
     stall_s = 2.5

@@ -283,16 +283,16 @@ class Dispatcher:
     async def wait_ready(self, timeout_ns: int) -> bool:
         """Wait for a session to the leader. Give up early if the token is rejected or the broker closes."""
         self.pool.start()
-        end_ns = self.clock() + timeout_ns
+        began_ns = self.clock()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_ns / SECOND):
                 while not (self.pool.is_ready or self.pool.token_refused or self.closing):
                     self._changed.clear()
                     await self._changed.wait()
                     # A short wait that follows would have no time for a replacement.
-                    if self.clock() + SEARCH_NS <= end_ns:
+                    if self.clock() + SEARCH_NS <= began_ns + timeout_ns:
                         self.pool.doubt_frozen_handshakes()
-        return self.pool.is_ready
+        return self.pool.is_ready or self.pool.has_unproven_leader(began_ns)
 
     async def wait_for_successor(self, cancel: Retryable, end_ns: int) -> bool:
         """Return whether a leader confirms the cancel by `end_ns`. Give up early if no leader can be expected."""

@@ -11,6 +11,7 @@ from typing import Any
 
 from ticketing.client.net.connection import Connection
 from ticketing.client.net.domain import DomainMatch, DomainTracker
+from ticketing.client.net.health import DOUBT_NS
 from ticketing.client.net.reasons import CertificateExpired, CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
 from ticketing.client.net.search import LeaderSearch
@@ -135,6 +136,11 @@ class ConnectionPool:
         now = self._settings.clock()
         for session in [each for each in self.sessions if each.frozen_ns]:
             session.check_health(now)
+
+    def has_unproven_leader(self, since_ns: int) -> bool:
+        """Return whether the leader has a session that, but for its frozen handshake, was trusted since that time."""
+        fresh = [each for each in self.sessions if each.frozen_ns and since_ns < each.opened_ns + DOUBT_NS]
+        return any(each.role == LEADING and self._is_usable(each) for each in fresh)
 
     def last_resort(self, *, repeat: bool) -> Session | None:
         """Return a session to the leader that is in doubt, for a release, extension or cancel.

@@ -7,6 +7,7 @@ import ticketing.TicketException.Kind;
 final class Readiness extends Request {
   final CompletableFuture<Boolean> result = new CompletableFuture<>();
   private final long deadline;
+  private boolean sawLeader;
 
   Readiness(Engine engine, long deadline) {
     super(engine);
@@ -16,6 +17,7 @@ final class Readiness extends Request {
   @Override
   void dispatch() {
     TicketException refusal = engine.closing ? TicketException.closed() : engine.pool.refusal();
+    sawLeader |= engine.pool.leaderSession() != null;
     if (deadline - timers.now >= Pool.SEARCH) {
       // A short wait that follows would have no time for a replacement.
       engine.doubtFrozenHandshakes(timers.now);
@@ -26,11 +28,15 @@ final class Readiness extends Request {
       fail(refusal);
     } else if (ready || timers.now >= deadline) {
       end();
-      result.complete(ready);
+      result.complete(ready || lacksOnlyProof());
     } else {
       engine.unsent.add(this);
       timers.set(this, deadline);
     }
+  }
+
+  private boolean lacksOnlyProof() {
+    return sawLeader && engine.pool.sessions.stream().anyMatch(engine.pool::leads);
   }
 
   @Override
