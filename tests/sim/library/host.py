@@ -32,8 +32,9 @@ class Host:
         name: str,
         route: Callable[[str], tuple[str, str]],
         new_wire: Callable[[str], Wire],
+        on_dial: Callable[[str], None],
     ) -> None:
-        """`route` gives the address and the machine that a dial reaches. `new_wire` observes a connection."""
+        """`route` gives the address and the machine that a dial reaches. The other two callbacks only observe."""
         self.world = network.world
         self.network = network
         self.clock = clock
@@ -48,8 +49,10 @@ class Host:
         self.preempts = self.world.rng.choice((0.0, 0.1, 0.5))
         """The probability that other threads run at a system call that does not wait."""
         self._route = route
+        self._on_dial = on_dial
 
     def dial(self, address: str) -> End:
+        self._on_dial(address)
         return self.network.dial(self, self.name, *self._route(address), "client")
 
     # --- faults

@@ -142,6 +142,19 @@ def test_only_a_call_that_may_have_changed_threads_outlasts_the_answer_to_its_ca
     assert process.allowed_ms() == allowed_ms
 
 
+@pytest.mark.parametrize(
+    ("wait_s", "address", "allowed_ms"), [(0, "hinted:1", 3300), (0, "known:1", 2300), (1, "hinted:1", 600)]
+)
+def test_only_the_first_look_up_of_a_name_restarts_the_search_of_a_try(wait_s, address, allowed_ms):
+    """Seed 101607: a node named a leader that the broker had never dialled, and that dial got its full time."""
+    process = Process()
+    process.waits.dialled("known:1")
+    process.call(wait_s)
+    process.sleep(1000)
+    process.waits.dialled(address)
+    assert process.allowed_ms() == allowed_ms
+
+
 def test_a_blocked_loop_explains_no_late_blocking_call():
     process = Process()
     process.call(1, blocking=True)

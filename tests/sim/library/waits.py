@@ -130,6 +130,9 @@ class Waits:
         """By fencing token or owner."""
         self.sent_ns: dict[int, int] = {}
         """When each acquire was sent, by owner."""
+        self._dialled: set[str] = set()
+        self._looked_up_ns = 0
+        """When the latest first look-up of a name ended. A try-acquire's search starts again then."""
         self._blocked_until_ns = 0
         self._stall_from_ns = self._stall_until_ns = 0
 
@@ -155,6 +158,8 @@ class Waits:
             due_ns = max(due_ns, wait.cancel_due_ns())
         elif wait.step is Step.UNSENT:
             due_ns = max(due_ns, wait.own_cancel_due_ns)
+            if wait.is_try:
+                due_ns = max(due_ns, self._looked_up_ns + allowed_ns)
         if now > due_ns + THREADS_NS:
             self._fail(
                 "a wait ends on time",
@@ -215,6 +220,12 @@ class Waits:
                 release.open_until_ns = max(release.open_until_ns, until_ns + AFTER_STALL_NS + THREADS_NS)
 
     # --- what the sockets show
+
+    def dialled(self, address: str) -> None:
+        if address not in self._dialled:
+            self.check()
+            self._dialled.add(address)
+            self._looked_up_ns = self._world.now
 
     def opened(self, wire: Wire) -> None:
         self._wires[wire] = None
