@@ -293,7 +293,7 @@ def _states_agree(scenario) -> bool:
     """Return whether every process has a bound, all for one membership that consists of them."""
     bounds = [process.node.bootstrap.lease_bound() for process in scenario.running()]
     levels = [features.level_of(process.node.incarnation) for process in scenario.running()]
-    if not all(bounds) or 0 in levels:
+    if not all(bounds) or min(levels) < features.TOKEN_MARK:  # Older versions have no `auto_recover`.
         return False
     node_ids = tuple(sorted(bound.node_id for bound in bounds))
     return all(bound.epoch == bounds[0].epoch and bound.epoch.node_ids == node_ids for bound in bounds)
