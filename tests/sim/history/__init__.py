@@ -139,7 +139,7 @@ def cancelled_get_nothing(history: Observations) -> None:
     A cancel on the request's own session is exempt, because no other copy can exist then.
     """
     carried: dict[int, int] = {}
-    answered: dict[int, int] = {}
+    answered: dict[int, Request] = {}
     for request in history.requests:
         if request.op in "AQ":
             carried.setdefault(request.ident, request.session)
@@ -148,16 +148,16 @@ def cancelled_get_nothing(history: Observations) -> None:
             and request.answer in ("R", "N")
             and carried.get(request.ident) != request.session
         ):
-            answered.setdefault(request.ident, request.answered_ns)
+            answered.setdefault(request.ident, request)
     for request in history.requests:
-        cancelled_ns = answered.get(request.ident)
-        if cancelled_ns is None or cancelled_ns > request.sent_ns:
+        cancel = answered.get(request.ident)
+        if cancel is None or cancel.answered_ns > request.sent_ns:
             continue
         if request.op in "AQ" and request.answer in ("A", "G"):
-            if cancelled_ns < max(
+            if cancel.sent_ns < max(
                 (formed for first, formed in history.domains if first <= request.token), default=0
             ):
-                continue  # cancels do not carry over into a new domain
+                continue  # The former domain may have answered, and its cancels do not carry over.
             raise Violation("a cancelled owner gets nothing", f"{request!r}")
 
 

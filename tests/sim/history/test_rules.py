@@ -226,6 +226,21 @@ def test_a_cancelled_owner_gets_nothing_until_the_next_domain_has_formed(builder
     builder.history.check()
 
 
+def test_a_cancel_that_was_sent_before_the_next_domain_may_be_answered_late(builder: HistoryBuilder) -> None:
+    """Seed 902203: the reply of a process that had exited arrived after its successor had formed a domain."""
+    request = builder.acquires(0, lease=1)
+    cancel = Request("C", KEY, request.ident, 2, ns_at(4))
+    builder.history.add(cancel)
+    builder.answered(cancel, 5.5, "N")
+    copy = Request("Q", KEY, request.ident, 3, ns_at(6.0), wait=1, lease=1)
+    builder.history.add(copy)
+    builder.granted(copy, 6.1, 100)
+    builder.history.domains = [(1, T0), (100, ns_at(5))]
+    builder.history.check()
+    builder.history.domains = [(1, T0), (100, ns_at(3))]
+    builder.violates("a cancelled owner gets nothing")
+
+
 def test_detects_a_token_accepted_by_a_later_domain(builder: HistoryBuilder) -> None:
     hold = builder.granted(builder.acquires(0, lease=250), 0.1, 7)
     builder.history.domains = [(1, T0), (100, ns_at(5))]
