@@ -154,9 +154,7 @@ def cancelled_get_nothing(history: Observations) -> None:
         if cancel is None or cancel.answered_ns > request.sent_ns:
             continue
         if request.op in "AQ" and request.answer in ("A", "G"):
-            if cancel.sent_ns < max(
-                (formed for first, formed in history.domains if first <= request.token), default=0
-            ):
+            if history.formed_since(request.token, cancel.sent_ns):
                 continue  # The former domain may have answered, and its cancels do not carry over.
             raise Violation("a cancelled owner gets nothing", f"{request!r}")
 

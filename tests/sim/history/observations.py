@@ -151,6 +151,10 @@ class Observations:
         """Return when the domain that followed this fencing token's domain was formed."""
         return next((formed_ns for first_token, formed_ns in self.domains if first_token > token), None)
 
+    def formed_since(self, token: int, since_ns: int) -> bool:
+        """Return whether this fencing token's domain was formed after that time."""
+        return any(first_token <= token and since_ns < formed_ns for first_token, formed_ns in self.domains)
+
     def may_have_held(self, request: Request, from_ns: int, to_ns: int) -> bool:
         """Return whether the key was unheld long enough for this request's whole lease to pass unseen.
 

@@ -143,16 +143,11 @@ def not_held_is_true(history: Observations) -> None:
         ident_key = (request.ident, request.key)
         if request.op == "C":
             for hold in held_by.get(ident_key, ()):
-                if hold.request.sent_ns <= request.answered_ns and not _formed_since(history, hold, request):
+                in_later_domain = history.formed_since(hold.token, request.sent_ns)
+                if hold.request.sent_ns <= request.answered_ns and not in_later_domain:
                     _check_not_held(history, request, hold, index)
         elif ident_key in index.holds:
             _check_not_held(history, request, index.holds[ident_key], index)
-
-
-def _formed_since(history: Observations, hold: Hold, request: Request) -> bool:
-    """Return whether the hold's domain was formed after the request was sent."""
-    formed = [formed_ns for first_token, formed_ns in history.domains if first_token <= hold.token]
-    return bool(formed) and formed[-1] > request.sent_ns
 
 
 def _check_not_held(history: Observations, request: Request, hold: Hold, index: _Index) -> None:

@@ -153,13 +153,13 @@ class Waits:
         ends_ns = max(wait.ends_ns, wait.stalled_until_ns)
         has_no_excuse = wait.step is Step.UNSENT and self._calm_since(wait.call.began_ns)
         allowed_ns = 0 if has_no_excuse else wait.allowed_ns()
-        due_ns = min(max(ends_ns, wait.since_ns) + allowed_ns, ends_ns + LATE_MAX_NS)
+        is_searching = wait.step is Step.UNSENT and wait.is_try
+        since_ns = max(wait.since_ns, self._looked_up_ns) if is_searching else wait.since_ns
+        due_ns = min(max(ends_ns, since_ns) + allowed_ns, ends_ns + LATE_MAX_NS)
         if wait.step is Step.LOST:
             due_ns = max(due_ns, wait.cancel_due_ns())
         elif wait.step is Step.UNSENT:
             due_ns = max(due_ns, wait.own_cancel_due_ns)
-            if wait.is_try:
-                due_ns = max(due_ns, self._looked_up_ns + allowed_ns)
         if now > due_ns + THREADS_NS:
             self._fail(
                 "a wait ends on time",
