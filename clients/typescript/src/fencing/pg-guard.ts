@@ -7,6 +7,12 @@ import { cancelStatement, discard, isWireClient, type PgResult, type WireClient 
 
 const WARNING = "01000";
 
+interface CancelOptions {
+  readonly skipCancel?: boolean;
+  /** The statement is queued already, and this is whether it succeeds. */
+  readonly sent?: Promise<boolean> | undefined;
+}
+
 export class PgGuard extends Guard {
   readonly #client: WireClient;
   readonly #send: WireClient["query"];
@@ -16,6 +22,7 @@ export class PgGuard extends Guard {
   #lastError: Error | undefined; // In a failed transaction, this stays the error that failed it.
   #ended = false; // The transaction is over, or the work's own ROLLBACK is on its way.
   #warned = false; // The server has sent a warning since the COMMIT timed out.
+  #rollbackSent: Promise<boolean> | undefined; // Whether the first ROLLBACK after the work succeeds.
 
   /** Returns undefined for a client that does not show the server's messages. */
   static attach(client: unknown, holder: Holder): PgGuard | undefined {
@@ -45,7 +52,9 @@ export class PgGuard extends Guard {
   }
 
   async finish(): Promise<void> {
-    if (!this.isIn("detached") && this.#status !== "I") await this.#cancelThenSend("ROLLBACK");
+    // Knex gives the connection back after 5 s, so a second ROLLBACK could end the transaction of its next user.
+    if (!this.isIn("detached") && this.#status !== "I")
+      await this.#cancelThenSend("ROLLBACK", { sent: this.#rollbackSent });
     this.detach();
   }
 
@@ -129,18 +138,19 @@ export class PgGuard extends Guard {
 
   /** Never fails, because Drizzle would throw that error in place of the real one. */
   async #rollBack(sql: string): Promise<PgResult> {
-    if (!(await this.#trySend(sql))) await this.#cancelThenSend(sql);
+    this.#rollbackSent = this.#trySend(sql);
+    if (!(await this.#rollbackSent)) await this.#cancelThenSend(sql);
     this.#detachUnlessBroken();
     return { rows: [] };
   }
 
   /** Cancels the running statement, if there is one, and sends `sql`. Closes the connection if either step fails. */
-  async #cancelThenSend(sql: string, { skipCancel = false } = {}): Promise<void> {
+  async #cancelThenSend(sql: string, { skipCancel, sent }: CancelOptions = {}): Promise<void> {
     if (this.errors.first) return;
     const mustCancel = !skipCancel && !this.#client.readyForQuery;
     // A failed cancel request may still arrive, and would then stop a statement of the connection's next user.
     const cancelFailed = mustCancel && !(await cancelStatement(this.#client));
-    const sendFailed = !(await this.#trySend(sql));
+    const sendFailed = !(await (sent ?? this.#trySend(sql)));
     if ((cancelFailed || sendFailed) && !this.errors.first) discard(this.#client);
   }
 

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { Socket } from "node:net";
 import { after, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { drizzle } from "drizzle-orm/node-postgres";
@@ -146,15 +147,34 @@ check("a pool's manager cannot write behind the rollback", ["typeorm"], 0, async
   await refused;
 });
 
-check("the pool's next user may write behind a slow rollback", ["knex"], 1, async (sell, { source }) => {
+/** Knex gives the connection to `nextUser` after 5 s, while the ROLLBACK still waits behind the read. */
+async function behindSlowRollback(sell, readSeconds, nextUser) {
   let next;
   const work = (tx) => {
-    next = Promise.resolve(source.raw(SELL));
-    const slowRead = tx.raw("SELECT pg_sleep(0.2)").then(() => tx.raw("SELECT pg_sleep(6)"));
+    next = Promise.resolve(nextUser());
+    const slowRead = tx.raw("SELECT pg_sleep(0.2)").then(() => tx.raw(`SELECT pg_sleep(${readSeconds})`));
     return Promise.all([slowRead, setImmediate().then(soldOut)]);
   };
   await assert.rejects(sell(work), /sold out/);
   await next;
+}
+
+check("the pool's next user keeps its transaction behind a slow rollback", ["knex"], 0, (sell, { source }) =>
+  behindSlowRollback(sell, 600, () =>
+    assert.rejects(
+      source.transaction((tx) => tx.raw(SELL).then(soldOut)),
+      /sold out/,
+    ),
+  ),
+);
+
+check("a late cancel spares the write of the pool's next user", ["knex"], 1, (sell, { source }, context) => {
+  const { write } = Socket.prototype;
+  context.mock.method(Socket.prototype, "write", function (data, ...rest) {
+    const isCancel = Buffer.isBuffer(data) && data.length === 16 && data.readInt32BE(0) === 16;
+    return isCancel ? setTimeout(() => write.call(this, data), 1000) : write.call(this, data, ...rest);
+  });
+  return behindSlowRollback(sell, 5.5, () => source.raw(`${SELL}; SELECT pg_sleep(1)`));
 });
 
 check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
