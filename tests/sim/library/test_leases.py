@@ -1,0 +1,19 @@
+"""When a lost lease counts as a violation."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from tests.sim.library.scenario import LibraryScenario
+from tests.sim.world import MS
+
+
+@pytest.mark.parametrize(
+    ("missed_ms", "must_keep"), [((), True), ((3200,), True), ((3834, 4775), False), ((4775,), True)]
+)
+def test_only_a_recent_miss_of_the_load_balancer_explains_a_lost_lease(missed_ms, must_keep):
+    """Seed 101997: the balancer gave three dials in a row to nodes that were joining, and knew no leader."""
+    calm = SimpleNamespace(calm_since=lambda _ns: True)
+    app = SimpleNamespace(missed_leader_ns=[each * MS for each in missed_ms])
+    call = SimpleNamespace(app=app, began_ns=1343 * MS, until_ns=4600 * MS)
+    assert LibraryScenario.keeps_lease(calm, call) is must_keep
