@@ -43,6 +43,8 @@ class LockClient:
         self._sessions: dict[str, Session] = {}
         self._leader = None
         self._releases: list[Call] = []
+        self._releasing: dict[int, Session] = {}
+        """By fencing token: the session that owes the reply to its release."""
         self._outer: dict[Call, Call] = {}
         """For each nested call that has not ended: the call whose grant it keeps."""
         self._maintain()
@@ -136,6 +138,7 @@ class LockClient:
         now_ns, out = self.clock.elapsed_ns(), []
         while self._releases:
             call = self._releases.pop()
+            self._releasing[call.token] = session
             out.append(frames.encode_release(call.token, self.world.rng.choice(call.keys)))
         for attempt in self.pending:
             if attempt.session is not None:
@@ -146,6 +149,7 @@ class LockClient:
                 continue
             attempt.owner, attempt.sent_ns = self.world.rng.getrandbits(63) | TOP_BIT, now_ns
             call.session, call.owner, call.attempts = session.number, attempt.owner, call.attempts + 1
+            call.behind_release = session in self._releasing.values()
             times = attempt.first_us, now_ns // 1000
             # Older clients send no exact wait, and the oldest no options. The owner is random, so it decides.
             wait_ms = call.wait * 1000 - attempt.owner % 1000 if call.wait and attempt.owner % 3 else 0
@@ -165,6 +169,7 @@ class LockClient:
         elif opcode in "ME":
             self._close(session)
         ident = token if opcode in "RND" else owner
+        self._releasing.pop(ident, None)
         attempt = next((one for one in self.pending if one.session is session and one.owner == ident), None)
         if attempt is None:
             return

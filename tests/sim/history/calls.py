@@ -36,6 +36,8 @@ class Call:
     other_limits: bool = False
     holds: tuple[int, ...] = ()
     """The fencing tokens that the caller keeps while it waits."""
+    behind_release: bool = False
+    """The last attempt was sent while a release on its session was unanswered."""
     limit_in_use: int | None = None
     """From a `J` reply."""
     then: Call | None = field(default=None, repr=False)
@@ -111,5 +113,7 @@ def _check_pair(history, first: Call, second: Call) -> None:
         raise Violation("one holder", f"{first} and {second}")
     same_queue = first.session == second.session and first.attempts == second.attempts == 1
     may_pass = first.holds and not first.permits
-    if same_queue and not may_pass and second.began_ns < first.began_ns:
+    # The leader postpones such a try instead of refusing it. It is no waiter, so nothing queues behind it.
+    may_be_postponed = second.behind_release and not second.wait
+    if same_queue and not (may_pass or may_be_postponed) and second.began_ns < first.began_ns:
         raise Violation("first come, first served", f"{first} overtook {second}")

@@ -58,3 +58,12 @@ def test_valid_history_passes(first, changes):
 def test_invalid_history_is_rejected(first, changes, rule):
     with pytest.raises(Violation, match=rule):
         check(first, changes)
+
+
+def test_only_a_try_behind_a_release_may_be_overtaken():
+    """Seed 104421: the leader postponed a try until its session's release of a permit with another limit."""
+    earlier = {"slot": 1, "began_ns": 1}
+    check(PERMIT, earlier | {"wait": 0, "behind_release": True})
+    for excuse in ({"wait": 0}, {"behind_release": True}):
+        with pytest.raises(Violation, match="first come"):
+            check(PERMIT, earlier | excuse)
