@@ -3,15 +3,16 @@
 import { changesRows, endingOf } from "../core/sql.js";
 import { type Callback, deliver } from "./connection.js";
 import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
-import { cancelStatement, discard, isWireClient, type PgResult, type WireClient } from "./pg.js";
+import {
+  cancelAheadOfQueue,
+  cancelStatement,
+  discard,
+  isWireClient,
+  type PgResult,
+  type WireClient,
+} from "./pg.js";
 
 const WARNING = "01000";
-
-interface CancelOptions {
-  readonly skipCancel?: boolean;
-  /** The statement is queued already, and this is whether it succeeds. */
-  readonly sent?: Promise<boolean> | undefined;
-}
 
 export class PgGuard extends Guard {
   readonly #client: WireClient;
@@ -22,7 +23,7 @@ export class PgGuard extends Guard {
   #lastError: Error | undefined; // In a failed transaction, this stays the error that failed it.
   #ended = false; // The transaction is over, or the work's own ROLLBACK is on its way.
   #warned = false; // The server has sent a warning since the COMMIT timed out.
-  #rollbackSent: Promise<boolean> | undefined; // Whether the first ROLLBACK after the work succeeds.
+  #rollback: Promise<boolean> | undefined; // Whether the latest ROLLBACK succeeds.
 
   /** Returns undefined for a client that does not show the server's messages. */
   static attach(client: unknown, holder: Holder): PgGuard | undefined {
@@ -52,10 +53,22 @@ export class PgGuard extends Guard {
   }
 
   async finish(): Promise<void> {
-    // Knex gives the connection back after 5 s, so a second ROLLBACK could end the transaction of its next user.
     if (!this.isIn("detached") && this.#status !== "I")
-      await this.#cancelThenSend("ROLLBACK", { sent: this.#rollbackSent });
+      await (this.#rollback ? this.#hasten(this.#rollback) : this.#cancelThenSend("ROLLBACK"));
     this.detach();
+  }
+
+  /**
+   * Cancels the statement that delays a ROLLBACK. Knex hands the connection on after 5 s, so its next user's statements
+   * may be queued. A further ROLLBACK would come behind those, so the connection closes if this one fails.
+   */
+  async #hasten(rollback: Promise<boolean>): Promise<void> {
+    if (this.errors.first) return;
+    const cancelFailed = !this.#client.readyForQuery && !(await cancelAheadOfQueue(this.#client));
+    const rolledBack = await rollback;
+    // The next user's first statement is on its way by now, and needs its answer.
+    if (rolledBack && cancelFailed) await this.#trySend("");
+    if (!rolledBack || cancelFailed) this.#discard();
   }
 
   readonly #listeners = Object.entries({
@@ -138,29 +151,35 @@ export class PgGuard extends Guard {
 
   /** Never fails, because Drizzle would throw that error in place of the real one. */
   async #rollBack(sql: string): Promise<PgResult> {
-    this.#rollbackSent = this.#trySend(sql);
-    if (!(await this.#rollbackSent)) await this.#cancelThenSend(sql);
+    if (!(await this.#trySend(sql))) await this.#cancelThenSend(sql);
     this.#detachUnlessBroken();
     return { rows: [] };
   }
 
   /** Cancels the running statement, if there is one, and sends `sql`. Closes the connection if either step fails. */
-  async #cancelThenSend(sql: string, { skipCancel, sent }: CancelOptions = {}): Promise<void> {
+  async #cancelThenSend(sql: string, { skipCancel = false } = {}): Promise<void> {
     if (this.errors.first) return;
     const mustCancel = !skipCancel && !this.#client.readyForQuery;
     // A failed cancel request may still arrive, and would then stop a statement of the connection's next user.
     const cancelFailed = mustCancel && !(await cancelStatement(this.#client));
-    const sendFailed = !(await (sent ?? this.#trySend(sql)));
-    if ((cancelFailed || sendFailed) && !this.errors.first) discard(this.#client);
+    const sendFailed = !(await this.#trySend(sql));
+    if (cancelFailed || sendFailed) this.#discard();
+  }
+
+  #discard(): void {
+    if (!this.errors.first) discard(this.#client);
   }
 
   /** Sends the guard's own statement, and returns whether it succeeded. A ROLLBACK first changes the phase. */
   async #trySend(sql: string): Promise<boolean> {
-    if (endingOf(sql) === "rollback") this.transition("endTransaction");
-    return this.#send(sql).then(
+    const isRollback = endingOf(sql) === "rollback";
+    if (isRollback) this.transition("endTransaction");
+    const succeeded = this.#send(sql).then(
       () => true,
       () => false,
     );
+    if (isRollback) this.#rollback = succeeded;
+    return succeeded;
   }
 
   /** A sound connection may get its next user at once. A broken one gets none, only the driver's ROLLBACK. */

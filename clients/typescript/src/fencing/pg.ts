@@ -49,8 +49,7 @@ export async function cancelStatement(client: WireClient): Promise<boolean> {
   for (const [index, word] of [16, CANCEL_REQUEST_CODE, client.processID, client.secretKey].entries()) {
     request.writeInt32BE(word | 0, index * 4);
   }
-  const { stream } = client.connection;
-  const { remoteAddress = host, remotePort = port, readableFlowing } = stream;
+  const { remoteAddress = host, remotePort = port } = client.connection.stream;
   const socket = host.startsWith("/")
     ? connect(`${host}/.s.PGSQL.${port}`)
     : connect(remotePort, remoteAddress);
@@ -58,12 +57,15 @@ export async function cancelStatement(client: WireClient): Promise<boolean> {
   const handled = new Promise<boolean>((resolve) => socket.on("close", (failed) => resolve(!failed)));
   socket.on("error", () => {}).resume();
   socket.write(request);
-  // The request hits whichever statement is running. Until the client reads an answer, it sends no further one.
-  if (readableFlowing) stream.pause();
-  return within(CANCEL_MS, handled, () => false).finally(() => {
-    socket.destroy();
-    if (readableFlowing) stream.resume();
-  });
+  return within(CANCEL_MS, handled, () => false).finally(() => socket.destroy());
+}
+
+/** Like `cancelStatement`, but cannot hit a queued statement: the client sends none until it has read an answer. */
+export async function cancelAheadOfQueue(client: WireClient): Promise<boolean> {
+  const { stream } = client.connection;
+  if (!stream.readableFlowing) return cancelStatement(client);
+  stream.pause();
+  return cancelStatement(client).finally(() => stream.resume());
 }
 
 /** Closes a connection that is unsafe to reuse. Every pool discards a client that has reported an error. */

@@ -168,14 +168,42 @@ check("the pool's next user keeps its transaction behind a slow rollback", ["kne
   ),
 );
 
-check("a late cancel spares the write of the pool's next user", ["knex"], 1, (sell, { source }, context) => {
+/** Gives each cancel request's socket, and the function that sends the request, to `handle`. */
+function interceptCancels(context, handle) {
   const { write } = Socket.prototype;
   context.mock.method(Socket.prototype, "write", function (data, ...rest) {
+    const send = () => write.call(this, data, ...rest);
     const isCancel = Buffer.isBuffer(data) && data.length === 16 && data.readInt32BE(0) === 16;
-    return isCancel ? setTimeout(() => write.call(this, data), 1000) : write.call(this, data, ...rest);
+    return isCancel ? handle(this, send) : send();
   });
+}
+
+check("a late cancel spares the write of the pool's next user", ["knex"], 1, (sell, { source }, context) => {
+  interceptCancels(context, (_, send) => setTimeout(send, 1000));
   return behindSlowRollback(sell, 5.5, () => source.raw(`${SELL}; SELECT pg_sleep(1)`));
 });
+
+check(
+  "a failed cancel spares the write of the pool's next user",
+  ["knex"],
+  1,
+  (sell, { source }, context) => {
+    interceptCancels(context, (socket) => socket.destroy(new Error("reset")));
+    return behindSlowRollback(sell, 5.5, () => source.raw(SELL));
+  },
+);
+
+check(
+  "the pool's next user cannot commit a block whose rollback timed out",
+  ["knex"],
+  0,
+  (sell, { source }, context) => {
+    interceptCancels(context, (_, send) => setTimeout(send, 2000));
+    const nextUser = () => source.transaction((tx) => tx.raw("SELECT 1")).catch(() => {});
+    return behindSlowRollback(sell, 5.5, nextUser);
+  },
+  { query_timeout: 5000 },
+);
 
 check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
   let prices;
