@@ -189,7 +189,8 @@ func (b *Broker) runTimers() {
 // It fails at once with [ErrAuth], [ErrProtocol], [ErrUnsupported] or [ErrClosed]. If ctx ends first, it fails
 // with [ErrNotConnected], which gives the reason and wraps the context's error.
 func (b *Broker) WaitReady(ctx context.Context) error {
-	sawLeader := false
+	var began instant
+	b.do(func(e *engine) { began = e.now })
 	for {
 		var err *Error
 		var changed chan struct{}
@@ -197,7 +198,6 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 		deadline, limited := ctx.Deadline()
 		hasTime := ended == nil && (!limited || time.Until(deadline) >= tryWindow)
 		b.do(func(e *engine) {
-			sawLeader = sawLeader || e.current != nil
 			if hasTime { // A short wait that follows would have none for a replacement.
 				e.doubtFrozenHandshakes(e.now)
 			}
@@ -205,7 +205,7 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 			case e.closing:
 				err = closedError()
 			case e.current != nil:
-			case ended != nil && sawLeader && slices.ContainsFunc(e.sessions, e.leads): // Only the proof is missing.
+			case ended != nil && e.awaitsProof(began):
 			case e.refusal != nil && e.refusal.Kind != ErrIO:
 				err = e.refusal
 			case ended != nil:

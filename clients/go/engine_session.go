@@ -53,6 +53,8 @@ type session struct {
 	overdue   bool // an attempt is unanswered
 	overdueAt instant
 
+	proofAsked bool // a call has doubted the session for its frozen handshake
+
 	onDrain, onNextDrain []func() // see afterDrain
 
 	silence timer
@@ -294,13 +296,21 @@ func (e *engine) doubtFrozenHandshakes(began instant) {
 		if s.frozenAt == 0 || began < s.frozenAt || s.readAt >= s.openedAt+drainTime {
 			continue
 		}
-		s.frozenAt = 0
+		s.frozenAt, s.proofAsked = 0, true
 		s.doubtAfterFreeze()
 		e.redial(s.slot)
 		if s == e.current {
 			e.chooseCurrent()
 		}
 	}
+}
+
+// awaitsProof reports whether only a frozen handshake has kept a call that began then from a session to the leader,
+// and the search for a replacement still has time.
+func (e *engine) awaitsProof(began instant) bool {
+	return e.now < e.windowEnd && slices.ContainsFunc(e.sessions, func(s *session) bool {
+		return e.leads(s) && s.proofAsked && began < s.openedAt+doubtAfter
+	})
 }
 
 // doubtAfterFreeze distrusts the session until bytes arrive that were not already waiting in its socket.

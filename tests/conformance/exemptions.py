@@ -34,7 +34,13 @@ _NOT_FOR_RUST = _NOT_FOR_FIRST_LIBRARIES | {
         "a_wait_for_readiness_does_not_fail_for_lack_of_a_proof",
     ),
 }
-EXEMPT = {name for names in (_NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_RUST).values() for name in names}
+_NOT_FOR_PYTHON_OR_TYPESCRIPT = {
+    "earlier releases of the library were always ready after a freeze in the handshake, and programs rely on that": (
+        "a_wait_for_readiness_fails_if_the_search_finds_no_proof",
+    ),
+}
+_ALL = _NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_RUST | _NOT_FOR_PYTHON_OR_TYPESCRIPT
+EXEMPT = {name for names in _ALL.values() for name in names}
 
 
 def exemption(library: Library, scenario: str) -> str:
@@ -42,4 +48,6 @@ def exemption(library: Library, scenario: str) -> str:
     table = _NOT_FOR_FIRST_LIBRARIES if library.first_release else _NOT_FOR_NEWER_LIBRARIES
     if library.name == "rust":
         table = _NOT_FOR_RUST
+    elif library.name.startswith(("python", "typescript")):
+        table = table | _NOT_FOR_PYTHON_OR_TYPESCRIPT
     return next((reason for reason, names in table.items() if scenario in names), "")

@@ -271,12 +271,11 @@ export class TicketBroker {
     const timeoutMs = checkDuration("timeoutMs", options.timeoutMs ?? DEFAULT_MS, 0, Infinity);
     const { signal } = options;
     const { cluster, closeObservers } = this.#client;
-    const freezesBefore = noticeFreeze(now());
-    const proofDue = now() + timeoutMs - SEARCH_MS;
-    let sawLeader = false;
+    const began = now();
+    const freezesBefore = noticeFreeze(began);
+    const proofDue = began + timeoutMs - SEARCH_MS;
     const isReady = (time: number) => {
       const session = cluster.leaderSession(time, freezesBefore);
-      sawLeader ||= session !== undefined;
       // Wait for a proven session if there is time, because a short wait that follows would have none.
       return session !== undefined && !(session.isUnproven && time <= proofDue);
     };
@@ -294,7 +293,7 @@ export class TicketBroker {
     keepProcessAlive();
     check();
     await within(timeoutMs, ready, () => {
-      if (sawLeader && cluster.lastResort(now())) return; // Only the proof is missing.
+      if (cluster.awaitsProof(began)) return;
       cluster.noteOutage();
       throw new TicketError("not_connected", `the broker is not ready: ${cluster.explain()}`);
     }).finally(() => {

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 
 from tests.conformance import wire
-from tests.conformance.context import Context, now, scenario
+from tests.conformance.context import Broker, Context, now, scenario
 from tests.conformance.library import Driver
 from tests.conformance.scenarios.connections import DOUBT_S, serve
 from tests.conformance.scenarios.frames import in_single_bytes
@@ -299,16 +299,25 @@ async def a_call_survives_two_frozen_handshakes_in_a_row(ctx: Context) -> None:
     assert await (await lock.ticket()).released()
 
 
-@scenario("dead-connections-and-frozen-processes")
-async def a_long_wait_for_readiness_proves_a_frozen_handshake(ctx: Context) -> None:
+async def waiting_for_a_proof(
+    ctx: Context, *waits_s: float
+) -> tuple[Server, Driver, Broker, list[asyncio.Future[bool]]]:
+    """Start waits for readiness, and freeze the handshake. Afterwards the server sends no keep-alive or first line."""
     driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True, answers=serve)
     server.keeps_alive = False
     broker = await ctx.broker(server, driver=driver)
-    ready = asyncio.ensure_future(broker.ready(4 * DOUBT_S))
+    waits = [asyncio.ensure_future(broker.ready(each)) for each in waits_s]
     await broker.ready(0)
     async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
         pass
-    await asyncio.sleep(1)
+    await asyncio.sleep(0.5)
+    return server, driver, broker, waits
+
+
+@scenario("dead-connections-and-frozen-processes")
+async def a_long_wait_for_readiness_proves_a_frozen_handshake(ctx: Context) -> None:
+    server, _, broker, (ready,) = await waiting_for_a_proof(ctx, 4 * DOUBT_S)
+    await asyncio.sleep(0.5)
     assert not ready.done()
     server.broadcast(wire.KEEP_ALIVE)
     assert await ready
@@ -317,14 +326,17 @@ async def a_long_wait_for_readiness_proves_a_frozen_handshake(ctx: Context) -> N
 
 @scenario("dead-connections-and-frozen-processes")
 async def a_wait_for_readiness_does_not_fail_for_lack_of_a_proof(ctx: Context) -> None:
-    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True)
-    server.keeps_alive = False
-    broker = await ctx.broker(server, driver=driver)
-    ready = asyncio.ensure_future(broker.ready(3 * DOUBT_S))
-    await broker.ready(0)
-    async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
-        pass
-    assert await ready
+    _, driver, broker, waits = await waiting_for_a_proof(ctx, 2 * DOUBT_S + 1, 2 * DOUBT_S + 1)
+    assert await broker.ready(0.05)
+    with driver.frozen():
+        await asyncio.sleep(DOUBT_S + 0.5)
+    assert await asyncio.gather(*waits) == [True, True]
+
+
+@scenario("dead-connections-and-frozen-processes")
+async def a_wait_for_readiness_fails_if_the_search_finds_no_proof(ctx: Context) -> None:
+    _, _, _, (ready,) = await waiting_for_a_proof(ctx, 3 * DOUBT_S)
+    assert not await ready
 
 
 @scenario("bounded-waits", alone=True)

@@ -98,6 +98,11 @@ export class Cluster {
     return this.leaderSession(time) ?? this.#members().findLast((session) => this.leads(session));
   }
 
+  /** Whether only a frozen handshake has kept a call that began then from a session with the leader. */
+  awaitsProof(began: number): boolean {
+    return this.#members().some((session) => this.leads(session) && session.lackedOnlyProof(began));
+  }
+
   /** Like `leaderSession`, but while no leader is known the nodes take turns, because one of them may lead. */
   anySession(time: number, freezesBefore: number): Session | undefined {
     if (this.#leader !== undefined) return this.leaderSession(time, freezesBefore);

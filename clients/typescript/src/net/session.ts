@@ -85,6 +85,7 @@ export class Session {
   /** The number of freezes that fresh bytes have followed. */
   #freezesSurvived: number;
   readonly #freezesAtOpening = noticeFreeze(this.openedAt);
+  readonly #handshakeFroze: boolean;
   #overdueAt: number | undefined;
   #servedAt = -Infinity;
   /** Whether the node has said since then that it does not lead. */
@@ -103,6 +104,7 @@ export class Session {
     this.leaderless = banner.leaderless;
     this.#socket = socket;
     this.#freezesSurvived = freezesBefore;
+    this.#handshakeFroze = freezesBefore !== this.#freezesAtOpening;
     this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
     if (banner.queueFull) this.#write(encodeReadsQueueFull(), this.openedAt);
@@ -122,6 +124,11 @@ export class Session {
   /** Whether the first line waited through the latest freeze, and no fresh bytes have followed. */
   get isUnproven(): boolean {
     return this.#freezesAtOpening === freezes.count && this.#freezesSurvived !== freezes.count;
+  }
+
+  /** Whether the handshake was frozen, and the session was too new at `time` for any other doubt. */
+  lackedOnlyProof(time: number): boolean {
+    return this.#handshakeFroze && time < this.openedAt + DOUBT_MS;
   }
 
   /** Whether a keep-alive or a reply is missing. */

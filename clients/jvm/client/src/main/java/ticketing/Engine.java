@@ -93,6 +93,7 @@ final class Engine {
       // What was waiting behind the first line is read at once.
       if (began >= session.frozenAt && session.heardAt < session.openedAt + TICK) {
         session.frozenAt = Time.NEVER;
+        session.proofAsked = true;
         session.staleness = 2;
         pool.beginSearch();
         routesChanged();

@@ -260,6 +260,17 @@ final class Pool {
             && (leader != null || slots.stream().anyMatch(slot -> !slot.tried) || isHandingOver());
   }
 
+  /**
+   * Returns whether only a frozen handshake has kept a call that began then from a session to the
+   * leader, and the search for a replacement still has time.
+   */
+  boolean awaitsProof(long began) {
+    return timers.now < searchEnd
+        && sessions.stream()
+            .filter(each -> leads(each) && each.proofAsked)
+            .anyMatch(each -> began < each.openedAt + Session.DOUBT);
+  }
+
   /** Returns whether a first dial is making progress. A new JVM needs up to seconds to load TLS. */
   boolean warmingUp() {
     return slots.stream()

@@ -6,8 +6,8 @@ import ticketing.TicketException.Kind;
 /** Waits in the queue of unsent requests until there is a session with the leader. */
 final class Readiness extends Request {
   final CompletableFuture<Boolean> result = new CompletableFuture<>();
+  private final long began = Time.now();
   private final long deadline;
-  private boolean sawLeader;
 
   Readiness(Engine engine, long deadline) {
     super(engine);
@@ -17,7 +17,6 @@ final class Readiness extends Request {
   @Override
   void dispatch() {
     TicketException refusal = engine.closing ? TicketException.closed() : engine.pool.refusal();
-    sawLeader |= engine.pool.leaderSession() != null;
     if (deadline - timers.now >= Pool.SEARCH) {
       // A short wait that follows would have no time for a replacement.
       engine.doubtFrozenHandshakes(timers.now);
@@ -28,15 +27,11 @@ final class Readiness extends Request {
       fail(refusal);
     } else if (ready || timers.now >= deadline) {
       end();
-      result.complete(ready || lacksOnlyProof());
+      result.complete(ready || engine.pool.awaitsProof(began));
     } else {
       engine.unsent.add(this);
       timers.set(this, deadline);
     }
-  }
-
-  private boolean lacksOnlyProof() {
-    return sawLeader && engine.pool.sessions.stream().anyMatch(engine.pool::leads);
   }
 
   @Override

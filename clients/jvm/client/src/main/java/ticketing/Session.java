@@ -61,6 +61,9 @@ final class Session {
   /** A moment within the freeze that the first line waited through, if any. */
   long frozenAt = Time.NEVER;
 
+  /** Whether a call has doubted the session for its frozen handshake. */
+  boolean proofAsked;
+
   /** Whether the node has ended the session, and does not lead. */
   boolean handedOver;
 
