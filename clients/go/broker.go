@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -205,7 +206,7 @@ func (b *Broker) WaitReady(ctx context.Context) error {
 			case e.closing:
 				err = closedError()
 			case e.current != nil:
-			case ended != nil && e.awaitsProof(began):
+			case errors.Is(ended, context.DeadlineExceeded) && e.awaitsProof(began):
 			case e.refusal != nil && e.refusal.Kind != ErrIO:
 				err = e.refusal
 			case ended != nil:

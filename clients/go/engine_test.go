@@ -1,6 +1,7 @@
 package ticketing
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -257,5 +258,26 @@ func TestAutomaticExtensionStopsAtItsLimit(t *testing.T) {
 	}
 	if !unlimited.held() {
 		t.Error(unlimited.lost)
+	}
+}
+
+func TestOnlyADeadlineEndsTheWaitForAProofWithSuccess(t *testing.T) {
+	var b Broker
+	e := &b.engine
+	e.dial = func(*slot) {}
+	e.start(elapsed(), modelNodes[:1])
+	banner := wire.Banner{Node: modelNodes[0], Domain: wire.Domain{Name: "1.a"}}
+	e.opened(e.slots[0], greeting{Banner: banner, leader: banner.Node, frozenAt: e.now}, &pipe{})
+	e.doubtFrozenHandshakes(e.now)
+
+	cancelled, cancel := context.WithCancel(context.Background())
+	cancel()
+	if err := b.WaitReady(cancelled); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want the cancellation", err)
+	}
+	expired, cancel := context.WithTimeout(context.Background(), 0)
+	defer cancel()
+	if err := b.WaitReady(expired); err != nil {
+		t.Errorf("got %v, want success", err)
 	}
 }
