@@ -246,7 +246,10 @@ class TestRemoved:
         assert "node-1 says so" in stop.reason
 
     def test_abandoned_learner_exits_with_1(self) -> None:
-        assert removed("not heard from", voted=False).status == 1
+        status, reason = removed("another process has replaced node-1", voted=False)
+        assert status == 1
+        assert "replaced" not in reason
+        assert "the leader's log says why" in reason
 
 
 class TestAppliedReport:
