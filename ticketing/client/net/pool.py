@@ -138,7 +138,8 @@ class ConnectionPool:
             session.check_health(now)
 
     def has_unproven_leader(self, since_ns: int) -> bool:
-        """Return whether the leader has a session that, but for its frozen handshake, was trusted since that time."""
+        """Return whether only a frozen handshake has kept a call that began then from a session to the leader."""
+        # A session that was older by then could have been in doubt for its silence.
         fresh = [each for each in self.sessions if each.frozen_ns and since_ns < each.opened_ns + DOUBT_NS]
         return any(each.role == LEADING and self._is_usable(each) for each in fresh)
 
