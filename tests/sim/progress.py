@@ -38,6 +38,16 @@ class Progress:
         self._swarm = scenario.swarm
         self._clients = scenario.clients
         self._machines = scenario.machines
+        self._outrun_ns = 0
+        """When the log last outran a slow snapshot."""
+
+    def learner_given_up(self) -> None:
+        """Let the wait of the other processes begin again, if this learner's snapshot was slow.
+
+        The simulator keeps so little log that such a learner may never catch up, and it goes first at each restart.
+        """
+        if self._swarm.snapshot_ns:
+            self._outrun_ns = self._world.now
 
     def require(self) -> None:
         """Wait for all requirements. Raises `Violation` on a timeout."""
@@ -131,7 +141,8 @@ class Progress:
             self._machines[p.machine].spec.name for p in self._scenario.running() if p.node.member in voters
         }
         for process in self._scenario.running():
-            machine, age_ns = self._machines[process.machine], self._world.now - process.born_ns
+            machine = self._machines[process.machine]
+            age_ns = self._world.now - max(process.born_ns, self._outrun_ns)
             command = machine.command
             may_move = command and command not in state.members.used and command not in state.members.undone
             if process.node.member in voters or (machine.spec.name in filled and not may_move):

@@ -388,6 +388,7 @@ class Scenario:
         if status == REMOVED and self._is_retired(process) and not self._is_needed(process):
             return  # It was away while a later domain replaced it, so it is still a voter of its own.
         if status not in (0, REMOVED) and reason.startswith(GIVEN_UP):
+            self._progress.learner_given_up()
             return
         if status == START_OVER and process.node.local.resumes and not self._is_needed(process):
             return

@@ -38,6 +38,22 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(103327, id="an older survivor needs an operator"),
+        pytest.param(104421, id="a postponed try is overtaken"),
+        pytest.param(106082, id="a replacement waits behind a learner that never catches up"),
+        pytest.param(902203, id="a former domain answers a cancel"),
+    ],
+)
+def test_a_rare_but_correct_run_passes(seed: int) -> None:
+    violations: list[str] = []
+    Campaign(say=violations.append).run(seed, seed, jobs=2)
+    assert not violations
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
     "seeds", sample([VERDICT[:8], VERDICT[8:], FITNESS[:3], FITNESS[3:]], [VERDICT[:8], FITNESS[:3]]), ids=str
 )
 def test_the_verdict_and_the_handovers_are_right_under_lasting_faults(seeds: range) -> None:
