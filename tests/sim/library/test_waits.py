@@ -138,8 +138,21 @@ def test_only_a_call_that_may_have_changed_threads_outlasts_the_answer_to_its_ca
     process.current.retried = retried
     process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
     process.sleep(6000)
-    process.reply(frames.NOT_HELD)
+    process.reply(frames.RELEASED)
     assert process.allowed_ms() == allowed_ms
+
+
+@pytest.mark.parametrize("repeats", [False, True])
+def test_an_n_does_not_shorten_the_time_of_a_cancel(repeats):
+    """Seeds 103299 and 103339: the `N` answered an attempt that the library had given up."""
+    process = waiting()
+    process.wire.closed()
+    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
+    process.sleep(6200)
+    process.reply(frames.NOT_HELD)
+    if repeats:
+        process.waits.cancel_sent(OWNER)
+    assert process.allowed_ms() == 1900
 
 
 @pytest.mark.parametrize(

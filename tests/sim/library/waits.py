@@ -71,7 +71,7 @@ class Wait:
     lost_in_freeze: bool = False
     """The process noticed the loss of the request as soon as a freeze had ended."""
     own_cancel_due_ns: int = 0
-    """Until then the call may wait for its own copy of a cancel that another thread has had answered."""
+    """Until then the call may go on waiting for a cancel, although a copy of it was answered."""
     owner: int = 0
     wire: Wire | None = None
     """The connection of the latest request, which has that owner."""
@@ -148,8 +148,7 @@ class Waits:
         for wait in self._waits.values():
             self._check(wait)
 
-    def _check(self, wait: Wait) -> None:
-        now = self._world.now
+    def _due_ns(self, wait: Wait) -> int:
         ends_ns = max(wait.ends_ns, wait.stalled_until_ns)
         has_no_excuse = wait.step is Step.UNSENT and self._calm_since(wait.call.began_ns)
         allowed_ns = 0 if has_no_excuse else wait.allowed_ns()
@@ -158,8 +157,10 @@ class Waits:
         due_ns = min(max(ends_ns, since_ns) + allowed_ns, ends_ns + LATE_MAX_NS)
         if wait.step is Step.LOST:
             due_ns = max(due_ns, wait.cancel_due_ns())
-        elif wait.step is Step.UNSENT:
-            due_ns = max(due_ns, wait.own_cancel_due_ns)
+        return max(due_ns, wait.own_cancel_due_ns)
+
+    def _check(self, wait: Wait) -> None:
+        now, due_ns = self._world.now, self._due_ns(wait)
         if now > due_ns + THREADS_NS:
             self._fail(
                 "a wait ends on time",
@@ -248,6 +249,7 @@ class Waits:
         wait.owner = owner
         wait.wire = wire
         self._begin_step(wait, Step.SENT)
+        wait.own_cancel_due_ns = 0
         wait.is_try = is_try
 
     def cancel_sent(self, owner: int) -> None:
@@ -268,7 +270,9 @@ class Waits:
         for wait in self._waits.values():
             if wait.step is Step.LOST:
                 if ident == wait.owner and opcode in CONFIRMATIONS:
-                    wait.own_cancel_due_ns = wait.cancel_due_ns() if wait.call.retried else 0
+                    # The library ignores the `N` of an attempt that it has given up, and a retried call has two copies.
+                    if opcode == frames.NOT_HELD or wait.call.retried:
+                        wait.own_cancel_due_ns = self._due_ns(wait)
                     self._begin_step(wait, Step.UNSENT)
             elif wait.step in (Step.SENT, Step.BEHIND) and wait.wire is wire:
                 if ident == wait.owner:
