@@ -151,8 +151,19 @@ def test_an_n_does_not_shorten_the_time_of_a_cancel(repeats):
     process.sleep(6200)
     process.reply(frames.NOT_HELD)
     if repeats:
-        process.waits.cancel_sent(OWNER)
+        process.wire.sent(frames.encode_cancel(OWNER, b"k"))
     assert process.allowed_ms() == 1900
+
+
+@pytest.mark.parametrize(("key", "allowed_ms"), [(b"k", 2100), (b"other", 1600)])
+def test_a_request_that_never_left_its_session_is_lost_too(key, allowed_ms):
+    """Seed 103459: the session closed before its next write, so only the cancel showed the request."""
+    process = Process()
+    process.call(1)
+    process.wire.sent(frames.encode_cancel(OWNER, key))
+    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
+    process.sleep(6000)
+    assert process.allowed_ms() == allowed_ms
 
 
 @pytest.mark.parametrize(

@@ -252,7 +252,12 @@ class Waits:
         wait.own_cancel_due_ns = 0
         wait.is_try = is_try
 
-    def cancel_sent(self, owner: int) -> None:
+    def cancel_sent(self, wire: Wire, owner: int, key: bytes) -> None:
+        if owner not in self.sent_ns:  # The session closed while the request was in its output buffer.
+            self.sent_ns[owner] = self._world.now
+            unsent = (each for each in self._waits.values() if each.step is Step.UNSENT)
+            if wait := next((each for each in unsent if key in each.call.keys), None):
+                wait.owner, wait.wire = owner, wire
         for wait in self._waits.values():
             if wait.owner == owner and wait.step is not Step.LOST:
                 self._lose(wait)
