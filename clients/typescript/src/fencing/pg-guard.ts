@@ -3,14 +3,7 @@
 import { changesRows, endingOf } from "../core/sql.js";
 import { type Callback, deliver } from "./connection.js";
 import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
-import {
-  cancelAheadOfQueue,
-  cancelStatement,
-  discard,
-  isWireClient,
-  type PgResult,
-  type WireClient,
-} from "./pg.js";
+import { cancelStatement, discard, holdQueue, isWireClient, type PgResult, type WireClient } from "./pg.js";
 
 const WARNING = "01000";
 
@@ -64,11 +57,13 @@ export class PgGuard extends Guard {
    */
   async #hasten(rollback: Promise<boolean>): Promise<void> {
     if (this.errors.first) return;
-    const cancelFailed = !this.#client.readyForQuery && !(await cancelAheadOfQueue(this.#client));
-    const rolledBack = await rollback;
-    // The next user's first statement is on its way by now, and needs its answer.
-    if (rolledBack && cancelFailed) await this.#trySend("");
-    if (!rolledBack || cancelFailed) this.#discard();
+    const cancelled = this.#client.readyForQuery ? Promise.resolve(true) : cancelStatement(this.#client);
+    await holdQueue(this.#client, cancelled);
+    if (await rollback) {
+      if (await cancelled) return;
+      await this.#trySend(""); // The next user's running statement needs its answer before the connection closes.
+    }
+    this.#discard();
   }
 
   readonly #listeners = Object.entries({

@@ -5,6 +5,7 @@ import { connect, type Socket } from "node:net";
 import { within } from "../runtime/waiting.js";
 
 const CANCEL_MS = 5000;
+const HOLD_MS = 750;
 const CANCEL_REQUEST_CODE = 80_877_102;
 
 export interface PgResult {
@@ -60,12 +61,16 @@ export async function cancelStatement(client: WireClient): Promise<boolean> {
   return within(CANCEL_MS, handled, () => false).finally(() => socket.destroy());
 }
 
-/** Like `cancelStatement`, but cannot hit a queued statement: the client sends none until it has read an answer. */
-export async function cancelAheadOfQueue(client: WireClient): Promise<boolean> {
+/**
+ * Keeps the client's queued statements out of a cancel request's way: the client sends none until it has read an answer.
+ * A cancel request that takes longer may never end, so the statements then go on.
+ */
+export async function holdQueue(client: WireClient, cancel: Promise<boolean>): Promise<void> {
   const { stream } = client.connection;
-  if (!stream.readableFlowing) return cancelStatement(client);
+  if (!stream.readableFlowing) return;
   stream.pause();
-  return cancelStatement(client).finally(() => stream.resume());
+  await within(HOLD_MS, cancel, () => false);
+  stream.resume();
 }
 
 /** Closes a connection that is unsafe to reuse. Every pool discards a client that has reported an error. */

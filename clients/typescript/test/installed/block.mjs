@@ -179,8 +179,8 @@ function interceptCancels(context, handle) {
 }
 
 check("a late cancel spares the write of the pool's next user", ["knex"], 1, (sell, { source }, context) => {
-  interceptCancels(context, (_, send) => setTimeout(send, 1000));
-  return behindSlowRollback(sell, 5.5, () => source.raw(`${SELL}; SELECT pg_sleep(1)`));
+  interceptCancels(context, (_, send) => setTimeout(send, 300));
+  return behindSlowRollback(sell, 5.15, () => source.raw(`${SELL}; SELECT pg_sleep(1)`));
 });
 
 check(
@@ -192,6 +192,11 @@ check(
     return behindSlowRollback(sell, 5.5, () => source.raw(SELL));
   },
 );
+
+check("an unanswered cancel spares the pool's next user", ["knex"], 1, (sell, { source }, context) => {
+  interceptCancels(context, () => {});
+  return behindSlowRollback(sell, 5.5, () => source.transaction((tx) => tx.raw(SELL)));
+});
 
 check(
   "the pool's next user cannot commit a block whose rollback timed out",
