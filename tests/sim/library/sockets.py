@@ -102,9 +102,10 @@ class Socket:
             raise OSError(self._error, os.strerror(self._error))
         if not data and not self._eof:
             raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
+        taken_ns = self._host.world.now
         system_call()
         if data and self._wire is not None:
-            self._wire.read(data)
+            self._wire.read(data, self._host.world.now - taken_ns)
         return data
 
     def recv_into(self, buffer: memoryview) -> int:

@@ -155,6 +155,17 @@ def test_an_n_does_not_shorten_the_time_of_a_cancel(repeats):
     assert process.allowed_ms() == 1900
 
 
+@pytest.mark.parametrize(("took_ns", "is_stale"), [(0, True), (6 * S, False)])
+def test_only_an_interrupted_read_hides_the_age_of_the_input_behind_it(took_ns, is_stale):
+    """Seed 103896: the process froze after the kernel had returned a reply, and before it read the clock."""
+    process = Process()
+    process.sleep(6000)
+    process.wire.read(frames.KEEPALIVE, took_ns)
+    assert process.wire.is_stale
+    process.wire.read(frames.KEEPALIVE)
+    assert process.wire.is_stale is is_stale
+
+
 @pytest.mark.parametrize(("key", "allowed_ms"), [(b"k", 2100), (b"other", 1600)])
 def test_a_request_that_never_left_its_session_is_lost_too(key, allowed_ms):
     """Seed 103459: the session closed before its next write, so only the cancel showed the request."""
