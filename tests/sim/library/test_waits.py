@@ -142,6 +142,18 @@ def test_only_a_call_that_may_have_changed_threads_outlasts_the_answer_to_its_ca
     assert process.allowed_ms() == allowed_ms
 
 
+@pytest.mark.parametrize(("retried", "allowed_ms"), [(False, 600), (True, 2100)])
+def test_a_stall_after_the_answer_prolongs_the_other_copy_of_a_cancel(retried, allowed_ms):
+    """Seed 103918: the call's own thread had no session yet when the process froze."""
+    process = waiting()
+    process.wire.closed()
+    process.current.retried = retried
+    process.reply(frames.RELEASED)
+    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
+    process.sleep(6000)
+    assert process.allowed_ms() == allowed_ms
+
+
 @pytest.mark.parametrize("repeats", [False, True])
 def test_an_n_does_not_shorten_the_time_of_a_cancel(repeats):
     """Seeds 103299 and 103339: the `N` answered an attempt that the library had given up."""

@@ -70,20 +70,23 @@ class Wait:
     stalled_until_ns: int = 0
     lost_in_freeze: bool = False
     """The process noticed the loss of the request as soon as a freeze had ended."""
-    own_cancel_due_ns: int = 0
-    """Until then the call may go on waiting for a cancel, although a copy of it was answered."""
+    lost_ns: int | None = None
+    """When the request was lost, for as long as the call may be waiting for its cancel."""
     owner: int = 0
     wire: Wire | None = None
     """The connection of the latest request, which has that owner."""
 
     def cancel_due_ns(self) -> int:
-        """Return until when a stall prolongs the cancel of a lost request, or 0."""
-        met_stall = self.lost_in_freeze or self.stalled_until_ns > self.since_ns
-        return self.stalled_until_ns + AFTER_STALL_NS if met_stall else 0
+        """Return until when the call may wait for the cancel of a lost request, or 0. A stall prolongs that."""
+        if self.lost_ns is None:
+            return 0
+        due_ns = max(self.ends_ns, self.stalled_until_ns, self.lost_ns) + self.allowed_ns(Step.LOST)
+        met_stall = self.lost_in_freeze or self.stalled_until_ns > self.lost_ns
+        return max(due_ns, self.stalled_until_ns + AFTER_STALL_NS) if met_stall else due_ns
 
-    def allowed_ns(self) -> int:
+    def allowed_ns(self, step: Step) -> int:
         grace_ns = GRACE_NS + self.round_trip_ns
-        match self.step:
+        match step:
             case Step.UNSENT:
                 return SEARCH_NS if self.is_try else GRACE_NS
             case Step.SENT:
@@ -148,19 +151,15 @@ class Waits:
         for wait in self._waits.values():
             self._check(wait)
 
-    def _due_ns(self, wait: Wait) -> int:
+    def _check(self, wait: Wait) -> None:
+        now = self._world.now
         ends_ns = max(wait.ends_ns, wait.stalled_until_ns)
         has_no_excuse = wait.step is Step.UNSENT and self._calm_since(wait.call.began_ns)
-        allowed_ns = 0 if has_no_excuse else wait.allowed_ns()
+        allowed_ns = 0 if has_no_excuse else wait.allowed_ns(wait.step)
         is_searching = wait.step is Step.UNSENT and wait.is_try
         since_ns = max(wait.since_ns, self._looked_up_ns) if is_searching else wait.since_ns
-        due_ns = min(max(ends_ns, since_ns) + allowed_ns, ends_ns + LATE_MAX_NS)
-        if wait.step is Step.LOST:
-            due_ns = max(due_ns, wait.cancel_due_ns())
-        return max(due_ns, wait.own_cancel_due_ns)
-
-    def _check(self, wait: Wait) -> None:
-        now, due_ns = self._world.now, self._due_ns(wait)
+        due_ns = max(max(ends_ns, since_ns) + allowed_ns, wait.cancel_due_ns())
+        due_ns = min(due_ns, ends_ns + LATE_MAX_NS)
         if now > due_ns + THREADS_NS:
             self._fail(
                 "a wait ends on time",
@@ -249,7 +248,7 @@ class Waits:
         wait.owner = owner
         wait.wire = wire
         self._begin_step(wait, Step.SENT)
-        wait.own_cancel_due_ns = 0
+        wait.lost_ns = None
         wait.is_try = is_try
 
     def cancel_sent(self, wire: Wire, owner: int, key: bytes) -> None:
@@ -264,7 +263,9 @@ class Waits:
 
     def _lose(self, wait: Wait) -> None:
         self._begin_step(wait, Step.LOST)
-        wait.lost_in_freeze = self.recent_stall_ns() >= FREEZE_NS
+        if wait.lost_ns is None:
+            wait.lost_ns = self._world.now
+            wait.lost_in_freeze = self.recent_stall_ns() >= FREEZE_NS
         self.releasing(wait.owner, wait.call.keys)
 
     def reply_read(self, wire: Wire, opcode: int, ident: int) -> None:
@@ -275,10 +276,10 @@ class Waits:
         for wait in self._waits.values():
             if wait.step is Step.LOST:
                 if ident == wait.owner and opcode in CONFIRMATIONS:
-                    # The library ignores the `N` of an attempt that it has given up, and a retried call has two copies.
-                    if opcode == frames.NOT_HELD or wait.call.retried:
-                        wait.own_cancel_due_ns = self._due_ns(wait)
                     self._begin_step(wait, Step.UNSENT)
+                    # The library ignores the `N` of an attempt that it has given up, and a retried call has two copies.
+                    if opcode == frames.RELEASED and not wait.call.retried:
+                        wait.lost_ns = None
             elif wait.step in (Step.SENT, Step.BEHIND) and wait.wire is wire:
                 if ident == wait.owner:
                     self._begin_step(wait, self._step_after_reply(wait, opcode))
