@@ -281,7 +281,9 @@ func (e *engine) hunt() {
 	for _, s := range e.sessions {
 		sl := s.slot
 		mayBeBalancer := s.Node != sl.address && (len(e.addresses) == 1 || sl.balanced || unseen)
-		if mayBeBalancer && sl.session == s && s.Node != e.leader && len(s.acquires)+len(s.commands) == 0 {
+		// A leader without a domain has restarted. If it cannot rejoin, it will never name its successor.
+		mayLead := s.Node == e.leader && s.Domain.Name != ""
+		if mayBeBalancer && sl.session == s && !mayLead && len(s.acquires)+len(s.commands) == 0 {
 			e.end(s, nil)
 			e.redial(sl)
 			break

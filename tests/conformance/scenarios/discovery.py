@@ -77,6 +77,26 @@ async def a_load_balancer_is_redialled_until_it_reaches_the_leader(ctx: Context)
 
 
 @scenario("client-library")
+async def a_load_balancer_is_redialled_if_the_restarted_leader_cannot_rejoin(ctx: Context) -> None:
+    def banner(session: Session) -> bytes:
+        return session.usual_banner().replace(session.server.address.encode(), node.encode())
+
+    node = NODES[0]
+    server = await ctx.server(banner=banner, leader=node)
+    broker = await ctx.ready_broker(server)
+    await server.opened(2)
+    server.domain = server.leader = None
+    for session in server.open_sessions:
+        session.end()
+    await server.until(
+        lambda: len(server.sessions) >= 4 and len(server.open_sessions) == 2, "two new sessions"
+    )
+    node = NODES[1]
+    server.domain, server.leader = DOMAIN, node  # Only a new connection reaches the successor.
+    assert await broker.ready(10)
+
+
+@scenario("client-library")
 async def redialling_slows_down_if_the_leader_stays_out_of_reach(ctx: Context) -> None:
     server, _ = await load_balancer(ctx, NODES[:2], leader=NODES[2])
     began = now()

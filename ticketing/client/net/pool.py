@@ -333,6 +333,10 @@ class ConnectionPool:
             return False
         return session.domain is not None or not (session.extended or self._domains.current)
 
+    def _leader_has_restarted(self) -> bool:
+        """Return whether the hinted leader has no domain. If it cannot rejoin, it will never name its successor."""
+        return any(each.node == self.leader and each.extended and not each.domain for each in self.sessions)
+
     def _update(self) -> None:
         for connection in self.connections:
             connection.replace_if_in_doubt()
@@ -344,7 +348,7 @@ class ConnectionPool:
             self._redialer.stop()
             self.search.stop()
         else:
-            self._redialer.search(self.leader)
+            self._redialer.search(None if self._leader_has_restarted() else self.leader)
             # Behind one name or a load balancer, the nodes that were not reached may know more.
             unseen = any(each.is_indirect for each in self.connections)
             self.search.leader_missing(hopeless=not self.sessions or (self.leader is None and not unseen))

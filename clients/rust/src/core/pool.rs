@@ -575,8 +575,11 @@ impl Pool {
             self.redial = RedialTimer::default();
         } else if self.indirect_sessions().next().is_none() {
             self.redial.pause();
-        } else if self.redial.tick(self.leader.address(), &mut self.random, now) {
-            self.redial_one();
+        } else {
+            let restarted = self.leader_has_restarted();
+            if self.redial.tick(self.leader.address().filter(|_| !restarted), &mut self.random, now) {
+                self.redial_one();
+            }
         }
         let search_ends = self.search_deadline.filter(|_| !resolving).unwrap_or(NEVER);
         self.redial.due().min(search_ends).min(self.handover.as_ref().map_or(NEVER, Handover::ends))
@@ -590,9 +593,16 @@ impl Pool {
             .filter(move |(_, one)| one.open && one.node() != one.address && configured(one.connection))
     }
 
+    /// Whether the hinted leader has no domain. If it cannot rejoin, it will never name its successor.
+    fn leader_has_restarted(&self) -> bool {
+        let mut without_domain =
+            self.sessions.values().filter(|one| one.open && one.extended && one.domain.is_none());
+        without_domain.any(|one| self.leader.address() == Some(one.node()))
+    }
+
     fn redial_one(&mut self) {
         let reached_leader = |one: &Endpoint| self.leader.address() == Some(one.node());
-        if self.configured().any(reached_leader) {
+        if self.configured().any(reached_leader) && !self.leader_has_restarted() {
             // That connection reconnects by itself.
             return;
         }
