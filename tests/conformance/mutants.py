@@ -320,7 +320,7 @@ MUTANTS = (
         "no-redial",
         "redialling_slows_down_if_the_leader_stays_out_of_reach",
         "client/net/pool.py",
-        "self._redialer.search(self.leader)",
+        "self._redialer.search(None if self._leader_has_restarted() else self.leader)",
         "pass",
     ),
     Mutant(
