@@ -227,6 +227,22 @@ def test_only_a_recent_release_of_the_same_key_explains_a_wait_after_a_refusal()
         assert process.allowed_ms() == allowed_ms
 
 
+@pytest.mark.parametrize(("repeats", "allowed_ms"), [(False, 200), (True, 8300)])
+def test_a_repeated_release_is_open_again(repeats, allowed_ms):
+    """Seed 104883: the library had given up the attempt that the `N` answered."""
+    process = Process()
+    process.waits.releasing(TOKEN, (b"k",))
+    process.sleep(2000)
+    process.reply(frames.NOT_HELD, TOKEN)
+    if repeats:
+        process.wire.sent(frames.encode_release(TOKEN, b"k"))
+    process.sleep(500)
+    process.call(0)
+    process.send()
+    process.reply(frames.TIMEOUT)
+    assert process.allowed_ms() == allowed_ms
+
+
 def test_a_call_cannot_follow_redirects_for_ever():
     process = waiting()
     for _ in range(250):

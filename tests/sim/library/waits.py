@@ -110,7 +110,15 @@ class Release:
     """A release, or the cancel of an unanswered request."""
 
     keys: tuple[bytes, ...]
-    open_until_ns: int
+    due_ns: int
+    """When the library gives up."""
+    answered_ns: int | None = None
+    wire: Wire | None = None
+    """The connection of the latest attempt."""
+
+    @property
+    def open_until_ns(self) -> int:
+        return self.due_ns if self.answered_ns is None else min(self.due_ns, self.answered_ns + THREADS_NS)
 
 
 class Waits:
@@ -217,7 +225,8 @@ class Waits:
                 wait.stalled_until_ns = until_ns
         for release in self._releases.values():
             if release.open_until_ns > now:
-                release.open_until_ns = max(release.open_until_ns, until_ns + AFTER_STALL_NS + THREADS_NS)
+                release.due_ns = max(release.due_ns, until_ns + AFTER_STALL_NS + THREADS_NS)
+                release.answered_ns = None  # The stall may have come before the library handled that reply.
 
     # --- what the sockets show
 
@@ -260,6 +269,12 @@ class Waits:
         for wait in self._waits.values():
             if wait.owner == owner and wait.step is not Step.LOST:
                 self._lose(wait)
+        self.release_sent(wire, owner)
+
+    def release_sent(self, wire: Wire, ident: int) -> None:
+        """The library has made an attempt at a release or cancel, so no earlier reply has ended that."""
+        if release := self._releases.get(ident):
+            release.wire, release.answered_ns = wire, None
 
     def _lose(self, wait: Wait) -> None:
         self._begin_step(wait, Step.LOST)
@@ -272,7 +287,9 @@ class Waits:
         now = self._world.now
         # If the loop is blocked, the background thread has read this, and the loop's own attempt stays open.
         if opcode in CONFIRMATIONS and ident in self._releases and now >= self._blocked_until_ns:
-            self._releases[ident].open_until_ns = min(self._releases[ident].open_until_ns, now + THREADS_NS)
+            release = self._releases[ident]
+            if opcode == frames.RELEASED or release.wire in (None, wire):
+                release.answered_ns = release.answered_ns or now
         for wait in self._waits.values():
             if wait.step is Step.LOST:
                 if ident == wait.owner and opcode in CONFIRMATIONS:
