@@ -89,6 +89,7 @@ class Socket:
         if self.twin is not None:
             self.twin.on_data(data)
         elif self._descriptor < 0 or self._error:
+            self._wire.failed_to_send(bytes(data))
             raise BrokenPipeError(errno.EPIPE, "Broken pipe")
         else:
             self._host.network.send(self.end, bytes(data))

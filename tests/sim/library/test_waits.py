@@ -178,6 +178,17 @@ def test_only_an_interrupted_read_hides_the_age_of_the_input_behind_it(took_ns, 
     assert process.wire.is_stale is is_stale
 
 
+def test_a_request_whose_write_failed_is_lost():
+    """Seed 104892: the write met a reset, and the cancel followed only after a freeze."""
+    process = Process()
+    process.call(1)
+    process.wire.failed_to_send(frames.encode_w(1, 1, OWNER, [b"k"], 0, 0, 0))
+    process.wire.closed()
+    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
+    process.sleep(6000)
+    assert process.allowed_ms() == 2100
+
+
 @pytest.mark.parametrize(("key", "allowed_ms"), [(b"k", 2100), (b"other", 1600)])
 def test_a_request_that_never_left_its_session_is_lost_too(key, allowed_ms):
     """Seed 103459: the session closed before its next write, so only the cancel showed the request."""

@@ -265,7 +265,7 @@ class Waits:
             self.sent_ns[owner] = self._world.now
             unsent = (each for each in self._waits.values() if each.step is Step.UNSENT)
             if wait := next((each for each in unsent if key in each.call.keys), None):
-                wait.owner, wait.wire = owner, wire
+                wait.owner, wait.wire, wait.lost_ns = owner, wire, wait.since_ns
         for wait in self._waits.values():
             if wait.owner == owner and wait.step is not Step.LOST:
                 self._lose(wait)
