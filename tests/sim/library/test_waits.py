@@ -54,6 +54,10 @@ class Process:
     def send(self):
         self.wire.sent(frames.encode_w(self.current.wait_ns // S, 1, OWNER, [b"k"], 0, 0, 0))
 
+    def release(self, key):
+        self.waits.releasing(TOKEN, SimpleNamespace(keys=(key,), retried=False))
+        self.wire.sent(frames.encode_release(TOKEN, key))
+
     def reply(self, opcode, ident=OWNER):
         self.waits.reply_read(self.wire, opcode, ident)
 
@@ -230,7 +234,7 @@ def test_a_calm_cluster_explains_no_unsent_call():
 def test_only_a_recent_release_of_the_same_key_explains_a_wait_after_a_refusal():
     for key, age_ms, allowed_ms in ((b"k", 0, 8300), (b"other", 0, 200), (b"k", 6000, 200)):
         process = Process()
-        process.waits.releasing(TOKEN, (key,))
+        process.release(key)
         process.sleep(age_ms)
         process.call(0)
         process.send()
@@ -238,14 +242,17 @@ def test_only_a_recent_release_of_the_same_key_explains_a_wait_after_a_refusal()
         assert process.allowed_ms() == allowed_ms
 
 
-@pytest.mark.parametrize(("repeats", "allowed_ms"), [(False, 200), (True, 8300)])
-def test_a_repeated_release_is_open_again(repeats, allowed_ms):
-    """Seed 104883: the library had given up the attempt that the `N` answered."""
+@pytest.mark.parametrize(("repeat", "allowed_ms"), [("none", 200), ("later", 8300), ("elsewhere", 8300)])
+def test_a_repeated_release_stays_open(repeat, allowed_ms):
+    """Seeds 104883 and 105118: the reply answered one attempt, and the library waited for another."""
     process = Process()
-    process.waits.releasing(TOKEN, (b"k",))
+    process.release(b"k")
     process.sleep(2000)
+    if repeat == "elsewhere":
+        process.connect()
+        process.wire.sent(frames.encode_release(TOKEN, b"k"))
     process.reply(frames.NOT_HELD, TOKEN)
-    if repeats:
+    if repeat == "later":
         process.wire.sent(frames.encode_release(TOKEN, b"k"))
     process.sleep(500)
     process.call(0)

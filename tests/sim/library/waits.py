@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -109,16 +109,23 @@ class Wait:
 class Release:
     """A release, or the cancel of an unanswered request."""
 
-    keys: tuple[bytes, ...]
-    due_ns: int
+    call: Call
+    due_ns: int = 0
     """When the library gives up."""
     answered_ns: int | None = None
-    wire: Wire | None = None
-    """The connection of the latest attempt."""
+    wires: set[Wire] = field(default_factory=set)
+    """The connections that have carried it."""
+
+    @property
+    def may_have_copies(self) -> bool:
+        """Whether a reply may have left it open on another session, or on another thread."""
+        return len(self.wires) > 1 or self.call.retried
 
     @property
     def open_until_ns(self) -> int:
-        return self.due_ns if self.answered_ns is None else min(self.due_ns, self.answered_ns + THREADS_NS)
+        if self.answered_ns is None or self.may_have_copies:
+            return self.due_ns
+        return min(self.due_ns, self.answered_ns + THREADS_NS)
 
 
 class Waits:
@@ -199,15 +206,16 @@ class Waits:
         self._check(wait)
         del self._waits[call.signature]
         if wait.step in (Step.SENT, Step.BEHIND):
-            self.releasing(wait.owner, call.keys)
+            self.releasing(wait.owner, call)
         late_ns = self._world.now - max(wait.ends_ns, wait.stalled_until_ns)
         if late_ns > COUNTED_NS:
             self._reached["late calls"] += 1
             self._world.say(call.app.name, "late", f"{call}: {late_ns // MS} ms, it {wait.step.value}")
 
-    def releasing(self, ident: int, keys: tuple[bytes, ...]) -> None:
+    def releasing(self, ident: int, call: Call) -> None:
         """The library has to release this fencing token, or to cancel this owner."""
-        self._releases[ident] = Release(keys, self._world.now + REPLY_NS + THREADS_NS)
+        release = self._releases.setdefault(ident, Release(call))
+        release.due_ns = self._world.now + REPLY_NS + THREADS_NS
 
     def stalled(self, until_ns: int, *, only_the_loop: bool) -> None:
         """The process or its event loop cannot run from now on. A blocked loop excuses no blocking call."""
@@ -274,28 +282,27 @@ class Waits:
     def release_sent(self, wire: Wire, ident: int) -> None:
         """The library has made an attempt at a release or cancel, so no earlier reply has ended that."""
         if release := self._releases.get(ident):
-            release.wire, release.answered_ns = wire, None
+            release.wires.add(wire)
+            release.answered_ns = None
 
     def _lose(self, wait: Wait) -> None:
         self._begin_step(wait, Step.LOST)
         if wait.lost_ns is None:
             wait.lost_ns = self._world.now
             wait.lost_in_freeze = self.recent_stall_ns() >= FREEZE_NS
-        self.releasing(wait.owner, wait.call.keys)
+        self.releasing(wait.owner, wait.call)
 
     def reply_read(self, wire: Wire, opcode: int, ident: int) -> None:
         now = self._world.now
         # If the loop is blocked, the background thread has read this, and the loop's own attempt stays open.
         if opcode in CONFIRMATIONS and ident in self._releases and now >= self._blocked_until_ns:
-            release = self._releases[ident]
-            if opcode == frames.RELEASED or release.wire in (None, wire):
-                release.answered_ns = release.answered_ns or now
+            self._releases[ident].answered_ns = now
         for wait in self._waits.values():
             if wait.step is Step.LOST:
                 if ident == wait.owner and opcode in CONFIRMATIONS:
                     self._begin_step(wait, Step.UNSENT)
-                    # The library ignores the `N` of an attempt that it has given up, and a retried call has two copies.
-                    if opcode == frames.RELEASED and not wait.call.retried:
+                    # The library ignores the `N` of an attempt that it has given up.
+                    if opcode == frames.RELEASED and not self._releases[ident].may_have_copies:
                         wait.lost_ns = None
             elif wait.step in (Step.SENT, Step.BEHIND) and wait.wire is wire:
                 if ident == wait.owner:
@@ -328,6 +335,6 @@ class Waits:
             )
         return any(
             release.open_until_ns >= since_ns
-            and (opcode == frames.BUSY or not set(release.keys).isdisjoint(wait.call.keys))
+            and (opcode == frames.BUSY or not set(release.call.keys).isdisjoint(wait.call.keys))
             for release in self._releases.values()
         )

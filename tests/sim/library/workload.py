@@ -170,7 +170,7 @@ class Workload:
         finally:
             self._scenario.holders.leaving(call)
             if not call.confirms:
-                self._app.waits.releasing(call.token, call.keys)
+                self._app.waits.releasing(call.token, call)
 
     async def _work(self, call: Call, ticket: Ticket) -> None:
         """Hold the lock for a moment, or for longer than a short lease."""
