@@ -270,6 +270,20 @@ def test_a_call_cannot_follow_redirects_for_ever():
     assert process.failed == {ON_TIME}
 
 
+@pytest.mark.parametrize(("running_ms", "is_excused"), [(1, True), (200, False)])
+def test_only_a_stall_directly_after_another_may_hide_old_input(running_ms, is_excused):
+    """Seed 300190: the second stall came between the loop's look at its sockets and the session's timer."""
+    process = Process()
+    process.waits.stalled(process.world.now + S, only_the_loop=True)
+    process.sleep(1000 + running_ms)
+    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
+    process.sleep(6000)
+    process.wire.read(frames.KEEPALIVE)
+    process.call(1)
+    process.send()
+    assert (not process.failed) is is_excused
+
+
 def test_input_that_waited_through_a_freeze_shows_no_life():
     assert waiting(stall_ms=3900).failed == set()
     assert waiting(stall_ms=4100).failed == {"no acquire on a session in doubt"}

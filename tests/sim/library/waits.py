@@ -153,6 +153,8 @@ class Waits:
         """When the latest first look-up of a name ended. A try-acquire's search starts again then."""
         self._blocked_until_ns = 0
         self._stall_from_ns = self._stall_until_ns = 0
+        self._stalled_again = False
+        """The latest stall began just as another had ended, while the library was catching up."""
 
     def is_open(self, signature: Signature) -> bool:
         return signature in self._waits
@@ -223,7 +225,9 @@ class Waits:
         if only_the_loop:
             self._blocked_until_ns = until_ns
         if not self.recent_stall_ns():
-            self._stall_from_ns = now
+            self._stall_from_ns, self._stalled_again = now, False
+        elif now >= self._stall_until_ns:
+            self._stalled_again = True
         self._stall_until_ns = max(self._stall_until_ns, until_ns)
         for wait in self._waits.values():
             if not (only_the_loop and wait.call.blocking) and until_ns > wait.stalled_until_ns:
@@ -260,7 +264,7 @@ class Waits:
             return
         # No program can prevent a stall between its look at the connection and its write. A call that has waited
         # through a freeze may also use a session whose first line did.
-        if wire.is_stale and not wait.stalled_until_ns:
+        if wire.is_stale and not (wait.stalled_until_ns or self._stalled_again):
             self._fail("no acquire on a session in doubt", f"{wait.call}, on {wire.label}")
         wait.owner = owner
         wait.wire = wire
