@@ -281,3 +281,18 @@ func TestOnlyADeadlineEndsTheWaitForAProofWithSuccess(t *testing.T) {
 		t.Errorf("got %v, want success", err)
 	}
 }
+
+func TestRedialsOfARestartedLeaderDoNotRaiseTheBackoff(t *testing.T) {
+	dials := 0
+	e := engine{random: func() uint64 { return 0 }, dial: func(*slot) { dials++ }}
+	e.start(time.Hour, []string{"alias:1"})
+	e.leader, e.domain = modelNodes[0], wire.Domain{Name: "1.0"}
+	sl, before := e.slots[0], dials
+	for range fastHunts {
+		e.opened(sl, greeting{Banner: wire.Banner{Node: e.leader}}, &pipe{})
+		e.hunt()
+	}
+	if dials-before != fastHunts || sl.backoff != 0 {
+		t.Errorf("got %d redials and a back-off of %v, want %d and none", dials-before, sl.backoff, fastHunts)
+	}
+}
