@@ -246,10 +246,7 @@ class TestRemoved:
         assert "node-1 says so" in stop.reason
 
     def test_abandoned_learner_exits_with_1(self) -> None:
-        status, reason = removed("another process has replaced node-1", voted=False)
-        assert status == 1
-        assert "replaced" not in reason
-        assert "the leader's log says why" in reason
+        assert removed("not heard from", voted=False).status == 1
 
 
 class TestAppliedReport:

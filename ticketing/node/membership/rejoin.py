@@ -239,16 +239,11 @@ class Rejoin:
 def removed(why: str, *, voted: bool) -> Stop:
     """Return how a removed member exits. `voted` says whether it was ever a committed voter.
 
-    An abandoned learner has lost only its node id. It exits with a failure, so that its supervisor restarts it. It
-    ignores `why`, because the other nodes call every removal a replacement.
+    An abandoned learner has lost only its node id. It exits with a failure, so that its supervisor restarts it.
     """
     if voted:
         return Stop(REMOVED, f"removed from the cluster: {why}")
-    return Stop(
-        FAILED,
-        "removed before it became a voter: the leader gave up on it, and the leader's log says why;"
-        " restart it to try again",
-    )
+    return Stop(FAILED, f"removed before it became a voter: {why}; restart it to try again")
 
 
 class AppliedReport:
