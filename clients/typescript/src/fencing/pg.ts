@@ -62,8 +62,8 @@ export async function cancelStatement(client: WireClient): Promise<boolean> {
 }
 
 /**
- * Keeps the client's queued statements out of a cancel request's way: the client sends none until it has read an answer.
- * A cancel request that takes longer may never end, so the statements then go on.
+ * Stops reading during a cancel request, so that the client sends no queued statement that the request could hit.
+ * Reading goes on after `HOLD_MS` in any case, because the request may never be answered.
  */
 export async function holdQueue(client: WireClient, cancel: Promise<boolean>): Promise<void> {
   const { stream } = client.connection;
