@@ -27,10 +27,10 @@ def test_only_the_end_of_a_hold_warns(hold_s, lease_left_s, elapsed_s, warns):
     assert late_skip.hold_was_ending(hold_s, lease_left_s, elapsed_s) == warns
 
 
-async def test_a_marker_that_has_just_expired_warns(capsys):
+async def test_a_marker_that_another_host_has_cancelled_is_silent(capsys):
     broker = mock.Mock(inspect=mock.AsyncMock(return_value=KeyState("job~once", (), 0, 0, None, 0)))
     await late_skip.warn_of_late_skip(broker, "job", 60, time.monotonic())
-    assert "make --once shorter" in capsys.readouterr().err
+    assert capsys.readouterr() == ("", "")
 
 
 async def never_answers(_key):

@@ -26,9 +26,10 @@ async def warn_of_late_skip(broker: TicketBroker, key: str, hold_s: float, began
         marker = await asyncio.wait_for(broker.inspect(marker_of(key)), TIMEOUT_S)
     except (TicketError, TimeoutError):
         return
-    # A marker without a holder has ended since it caused the skip.
-    lease_left_s = marker.holders[0].lease_left_s if marker.holders else 0
-    if hold_was_ending(hold_s, lease_left_s, time.monotonic() - began_s):
+    # A free marker proves nothing: another host may have cancelled a grant that a failover lost, to ask again.
+    if not marker.holders:
+        return
+    if hold_was_ending(hold_s, marker.holders[0].lease_left_s, time.monotonic() - began_s):
         warn(
             f"skipped '{printable(key)}' at the very end of an earlier run's hold, so perhaps no host runs it "
             "this time; make --once shorter than the schedule's interval, for example half of it"
