@@ -406,7 +406,7 @@ def test_abandoned_learner_exits_with_1_and_can_rejoin() -> None:
     follower.resume()
     cluster.world.until(lambda: exited(follower), 10 * SECOND)
     assert exit_status(follower) == 1
-    assert "the leader gave up on it" in exit_reason(follower)
+    assert "before it became a voter: the leader's log says why" in exit_reason(follower)
     follower.start()
     cluster.world.until(lambda: voter(follower), 20 * SECOND)
 

@@ -200,7 +200,7 @@ class Shutdown:
         elif member is not None and member.was_voter:
             self.exit(*removed(why, voted=True))
         else:  # `why` calls every removal a replacement.
-            self.exit(*removed("the leader gave up on it, and the leader's log says why", voted=False))
+            self.exit(*removed("the leader's log says why", voted=False))
 
     def start_over(self, why: str) -> None:
         """Give up a member that the cluster cannot use, and continue as if no state had been saved."""
