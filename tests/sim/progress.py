@@ -41,8 +41,8 @@ class Progress:
         self._outrun_ns = 0
         """When the log last outran a slow snapshot."""
 
-    def learner_given_up(self) -> None:
-        """Let the wait of the other processes begin again, if this learner's snapshot was slow.
+    def member_outrun(self) -> None:
+        """Let the wait for a vote begin again, if a slow snapshot left a member behind the retained log.
 
         The simulator keeps so little log that such a learner may never catch up, and it goes first at each restart.
         """

@@ -360,6 +360,7 @@ class Scenario:
         if may_be_older and self.world.chance(self.swarm.older_versions):
             machine.process.node.pose_as_older_version(self.world.rng.choice((0, 1)))
         machine.process.on_iteration = self._serving_recorder.after_iteration
+        machine.process.shell.on_outrun = self._progress.member_outrun
         machine.process.shell.snapshot_ns = self.swarm.snapshot_ns
         machine.process.shell.snapshot_fills = self.swarm.snapshot_fills
         if self.swarm.narrow:
@@ -388,7 +389,6 @@ class Scenario:
         if status == REMOVED and self._is_retired(process) and not self._is_needed(process):
             return  # It was away while a later domain replaced it, so it is still a voter of its own.
         if status not in (0, REMOVED) and reason.startswith(GIVEN_UP):
-            self._progress.learner_given_up()
             return
         if status == START_OVER and process.node.local.resumes and not self._is_needed(process):
             return

@@ -32,6 +32,7 @@ SPACE_AGAIN_NS = 2 * S
 """A node with a full disk checks this often whether it has been freed."""
 LOCK_RESPONSES = (b"A", b"G", b"T", b"R", b"N", b"X")
 """Opcodes of the responses that depend on lock state."""
+OUTRUN = "member given up: its snapshot took too long"
 FALSE_ALARMS = frozenset(
     (
         "a peer says what cannot be true",
@@ -153,6 +154,8 @@ class SimShell:
         """The number of sends, writes, dials, closes and stores."""
         self.on_store: Callable[[str], None] = lambda _name: None
         """Called when a file is about to be written."""
+        self.on_outrun: Callable[[], None] = lambda: None
+        """Called when this leader's retained log no longer reaches a member that receives a snapshot."""
         self.disk_ns = (100_000, 20 * MS)
         self.write_buffer_bytes = 256 * 1024
         self.slow_ns = SLOW_NS
@@ -398,6 +401,8 @@ class SimShell:
         world = self.world
         if event in FALSE_ALARMS or fields.get("reason") == Refusal.ROLLED_BACK:
             raise Violation("no false peer alarm", f"{self.process.name}: {event}: {fields}")
+        if event == OUTRUN:
+            self.on_outrun()
         if world.log is not None:
             shown = " ".join(f"{name}={value}" for name, value in fields.items())
             world.say(self.process.name, f"{level}: {event}", shown)
