@@ -305,7 +305,7 @@ func (e *engine) doubtFrozenHandshakes(began instant) {
 	}
 }
 
-// awaitsProof reports whether only a frozen handshake has kept a call that began then from a session to the leader,
+// awaitsProof reports whether a wait that started at began lacks the leader only because a handshake was frozen,
 // and the search for a replacement still has time.
 func (e *engine) awaitsProof(began instant) bool {
 	return e.now < e.windowEnd && slices.ContainsFunc(e.sessions, func(s *session) bool {

@@ -35,7 +35,7 @@ _NOT_FOR_RUST = _NOT_FOR_FIRST_LIBRARIES | {
     ),
 }
 _NOT_FOR_PYTHON_OR_TYPESCRIPT = {
-    "earlier releases of the library were always ready after a freeze in the handshake, and programs rely on that": (
+    "earlier releases of the library were always ready after a freeze in the handshake, and programs may rely on it": (
         "a_wait_for_readiness_fails_if_the_search_finds_no_proof",
     ),
 }

@@ -14,6 +14,11 @@ NODES = [f"node-{number}.invalid:5225" for number in (1, 2, 3)]
 """Advertised addresses that a client without TLS never dials."""
 
 
+def banner_of(node: str, session: Session) -> bytes:
+    """Return the banner of a session that a load balancer has sent to `node`."""
+    return session.usual_banner().replace(session.server.address.encode(), node.encode())
+
+
 async def load_balancer(
     ctx: Context, nodes: list[str], leader: str | None
 ) -> tuple[Server, dict[Session, str]]:
@@ -23,7 +28,7 @@ async def load_balancer(
 
     def banner(session: Session) -> bytes:
         reached[session] = next(rotation)
-        return session.usual_banner().replace(session.server.address.encode(), reached[session].encode())
+        return banner_of(reached[session], session)
 
     return await ctx.server(banner=banner, leader=leader), reached
 
@@ -78,11 +83,8 @@ async def a_load_balancer_is_redialled_until_it_reaches_the_leader(ctx: Context)
 
 @scenario("client-library")
 async def a_load_balancer_is_redialled_if_the_restarted_leader_cannot_rejoin(ctx: Context) -> None:
-    def banner(session: Session) -> bytes:
-        return session.usual_banner().replace(session.server.address.encode(), node.encode())
-
     node = NODES[0]
-    server = await ctx.server(banner=banner, leader=node)
+    server = await ctx.server(banner=lambda session: banner_of(node, session), leader=node)
     broker = await ctx.ready_broker(server)
     await server.opened(2)
     server.domain = server.leader = None

@@ -138,8 +138,8 @@ class ConnectionPool:
             session.check_health(now)
 
     def has_unproven_leader(self, since_ns: int) -> bool:
-        """Return whether only a frozen handshake has kept a call that began then from a session to the leader."""
-        # A session that was older by then could have been in doubt for its silence.
+        """Return whether a wait that began at `since_ns` lacks the leader only because a handshake was frozen."""
+        # A session that was older at that time could have been in doubt for its silence.
         fresh = [each for each in self.sessions if each.frozen_ns and since_ns < each.opened_ns + DOUBT_NS]
         return any(each.role == LEADING and self._is_usable(each) for each in fresh)
 

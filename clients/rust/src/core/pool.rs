@@ -578,7 +578,7 @@ impl Pool {
         } else {
             let restarted = self.leader_has_restarted();
             if self.redial.tick(self.leader.address().filter(|_| !restarted), &mut self.random, now) {
-                self.redial_one();
+                self.redial_one(restarted);
             }
         }
         let search_ends = self.search_deadline.filter(|_| !resolving).unwrap_or(NEVER);
@@ -600,9 +600,9 @@ impl Pool {
         without_domain.any(|one| self.leader.address() == Some(one.node()))
     }
 
-    fn redial_one(&mut self) {
+    fn redial_one(&mut self, leader_restarted: bool) {
         let reached_leader = |one: &Endpoint| self.leader.address() == Some(one.node());
-        if self.configured().any(reached_leader) && !self.leader_has_restarted() {
+        if self.configured().any(reached_leader) && !leader_restarted {
             // That connection reconnects by itself.
             return;
         }

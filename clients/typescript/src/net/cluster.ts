@@ -98,7 +98,7 @@ export class Cluster {
     return this.leaderSession(time) ?? this.#members().findLast((session) => this.leads(session));
   }
 
-  /** Whether only a frozen handshake has kept a call that began then from a session with the leader. */
+  /** Whether a wait that started at `began` lacks the leader only because a handshake was frozen. */
   awaitsProof(began: number): boolean {
     return this.#members().some((session) => this.leads(session) && session.lackedOnlyProof(began));
   }

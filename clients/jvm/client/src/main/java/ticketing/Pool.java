@@ -261,8 +261,8 @@ final class Pool {
   }
 
   /**
-   * Returns whether only a frozen handshake has kept a call that began then from a session to the
-   * leader, and the search for a replacement still has time.
+   * Returns whether a wait that started at {@code began} lacks the leader only because a handshake
+   * was frozen, and the search for a replacement still has time.
    */
   boolean awaitsProof(long began) {
     return timers.now < searchEnd
