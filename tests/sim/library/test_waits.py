@@ -99,6 +99,23 @@ def test_a_stall_in_the_handshake_explains_nothing_later_unless_the_dial_was_slo
     assert waiting(dial_ms=1000, stall_ms=2500).allowed_ms() == 2600
 
 
+@pytest.mark.parametrize(("later_ms", "allowed_ms"), [(0, 1200), (120, 100)])
+def test_a_refusal_may_be_explained_on_a_session_that_opens_with_it(later_ms, allowed_ms):
+    """Seed 106724: after a freeze, the library read the refusal, and then the first line of a slow handshake."""
+    process = Process()
+    slow = Wire(process.world, "app", "slow", process.waits, lambda _: None)
+    process.sleep(1000)
+    slow.read(b"banner\n")
+    slow.sent(b"proof\n")
+    process.call(0)
+    process.send()
+    process.sleep(2500)
+    process.reply(frames.TIMEOUT)
+    process.sleep(later_ms)
+    slow.read(frames.KEEPALIVE)
+    assert process.allowed_ms() == allowed_ms
+
+
 def test_a_stall_in_the_name_look_up_makes_the_dial_slow():
     for idle_ms, allowed_ms in ((0, 2600), (200, 1600)):
         process = Process()

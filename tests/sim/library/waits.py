@@ -251,6 +251,13 @@ class Waits:
     def opened(self, wire: Wire) -> None:
         self._wires[wire] = None
 
+    def session_opened(self, wire: Wire) -> None:
+        """The library reads all its sockets before it acts, so it may ask about a fresh refusal on this session."""
+        for wait in self._waits.values():
+            is_fresh = self._world.now < max(wait.since_ns, wait.stalled_until_ns) + THREADS_NS
+            if is_fresh and wait.step in (Step.REFUSED, Step.BUSY):
+                wait.round_trip_ns = max(wait.round_trip_ns, wire.round_trip_ns)
+
     def closed(self, wire: Wire) -> None:
         self._wires.pop(wire, None)
         for wait in self._waits.values():
