@@ -284,9 +284,8 @@ func (e *engine) hunt() {
 		// A leader without a domain has restarted. If it cannot rejoin, it will never name its successor.
 		mayLead := s.Node == e.leader && s.Domain.Name != ""
 		if mayBeBalancer && sl.session == s && !mayLead && len(s.acquires)+len(s.commands) == 0 {
-			backoff := sl.backoff
 			e.end(s, nil)
-			sl.backoff = min(sl.backoff, backoff) // The address has not failed.
+			sl.backoff = 0 // The session might have lasted.
 			e.redial(sl)
 			break
 		}

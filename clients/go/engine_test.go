@@ -282,12 +282,13 @@ func TestOnlyADeadlineEndsTheWaitForAProofWithSuccess(t *testing.T) {
 	}
 }
 
-func TestRedialsOfARestartedLeaderDoNotRaiseTheBackoff(t *testing.T) {
+func TestRedialsOfARestartedLeaderResetTheBackoff(t *testing.T) {
 	dials := 0
 	e := engine{random: func() uint64 { return 0 }, dial: func(*slot) { dials++ }}
 	e.start(time.Hour, []string{"alias:1"})
 	e.leader, e.domain = modelNodes[0], wire.Domain{Name: "1.0"}
 	sl, before := e.slots[0], dials
+	sl.backoff = backoffMax
 	for range fastHunts {
 		e.opened(sl, greeting{Banner: wire.Banner{Node: e.leader}}, &pipe{})
 		e.hunt()

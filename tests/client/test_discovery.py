@@ -9,8 +9,10 @@ from tests.support.fake_server import DOMAIN, FIRST_TOKEN, run_pending
 from tests.support.lock_table import FakeLockTable
 from tests.support.waiting import soon
 from ticketing import AuthError, InvalidInputError, NotConnected, TicketBroker
+from ticketing.client.net import connection
 from ticketing.client.net.pool import HINTED_MAX
 from ticketing.protocol import frames
+from ticketing.units import NEVER_NS
 
 
 @pytest.fixture(autouse=True)
@@ -128,6 +130,19 @@ async def test_only_indirect_sessions_are_redialled_and_the_rate_is_bounded(new_
             await clock.advance(0.05, follower)
     redials, seconds = follower.connections - 2, (clock.now_ns() - started) / 1e9
     assert 5 <= redials <= 20 + 2 * seconds if indirect else redials == 0
+
+
+async def test_a_redial_resets_the_back_off_after_a_short_session(new_server, clock, monkeypatch):
+    resets = []
+    monkeypatch.setattr(connection, "SHORT_SESSION_NS", NEVER_NS)
+    monkeypatch.setattr(connection.Backoff, "reset", lambda backoff: resets.append(backoff))
+    follower = await new_server(leader=by_name(await new_server()))
+    async with TicketBroker([by_name(follower)], clock=clock.now_ns) as broker:
+        await broker.wait_ready(0)
+        await soon(lambda: len(follower.open_sessions) == 2)
+        await clock.advance(1, follower)
+        await soon(lambda: follower.connections > 2)
+        assert resets
 
 
 async def test_try_acquire_waits_only_during_startup(new_server, new_broker, clock):

@@ -98,6 +98,29 @@ async def a_load_balancer_is_redialled_if_the_restarted_leader_cannot_rejoin(ctx
     assert await broker.ready(10)
 
 
+@scenario("client-library", alone=True)
+async def a_redial_resets_the_back_off(ctx: Context) -> None:
+    """Redials keep every session short, so the back-off from a node's downtime would outlast its return."""
+    server, _ = await load_balancer(ctx, NODES[:1], leader=NODES[0])
+    broker = await ctx.ready_broker(server)
+
+    def end_sessions() -> None:
+        for session in server.open_sessions:
+            session.end()
+
+    server.refuses_connections = True
+    end_sessions()
+    await asyncio.sleep(3.5)
+    server.refuses_connections = False
+    server.domain = server.leader = None
+    dialled = len(server.sessions)
+    await server.until(lambda: len(server.sessions) >= dialled + 6, "redials")
+    await server.opened(2)
+    server.domain, server.leader = DOMAIN, NODES[0]
+    end_sessions()
+    assert await broker.ready(2)
+
+
 @scenario("client-library")
 async def redialling_slows_down_if_the_leader_stays_out_of_reach(ctx: Context) -> None:
     server, _ = await load_balancer(ctx, NODES[:2], leader=NODES[2])

@@ -51,7 +51,8 @@ impl Endpoint {
         self.session = None;
         let lasted = self.opened.take().map(|opened| now.saturating_sub(opened));
         if self.last_error.as_ref().is_some_and(|error| error.kind == CloseKind::Redial) {
-            // The redial timer has already paced this attempt.
+            // The redial timer has already paced this attempt, and cut short a session that might have lasted.
+            self.backoff = first;
             return 0;
         }
         // A shorter session does not reset the back-off, so a flapping server is not flooded.
