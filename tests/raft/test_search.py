@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.raft.search.observed import Reached
 from tests.raft.search.run import QUICK, SLOW, explain, missed, run_seed
 from ticketing.native import is_compiled
 from ticketing.raft.replica import Replica
@@ -18,6 +19,21 @@ def test_no_schedule_fails_and_every_departure_is_reached(seeds):
         assert not result.failure, explain(seed)
         reached += result.reached
     assert missed(reached) == []
+
+
+def test_hub_need_not_win_from_entries_that_a_delayed_apply_compacts():
+    moves = [
+        ("elect", 1, [3, 4, 5, 6]),
+        ("replicate", 1, [3, 4, 5, 6], 9),
+        ("join", 1),
+        ("replicate", 1, [3, 4, 5, 6], 9),
+        ("elect", 4, [1, 2, 3, 5, 6, 7]),
+        ("replicate", 4, [1, 2, 3, 5, 6, 7], 9),
+        ("propose", 4, 3, [3, 1]),
+    ]
+    result = run_seed(218944, moves)
+    assert result.failure == ""
+    assert result.reached[Reached.LATE_APPLY]
 
 
 @pytest.mark.skipif(is_compiled(), reason="replaces a method")

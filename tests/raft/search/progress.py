@@ -93,5 +93,13 @@ def _can_be_hub(network, process):
         all(raft.me in each.voters for each in (_open_configurations(network)[0], newest.configuration))
         and all(outcome(each, votes) is Vote.WON for each in (raft.configuration, *missed))
         and raft.last_term == newest.last_term
-        and raft.last_index >= max(each._replica.log.base_index for each in survivors)
+        and raft.last_index >= max(map(_coming_base, survivors))
     )
+
+
+def _coming_base(raft):
+    """A follower that has delayed applying still compacts after its leader is gone."""
+    log = raft._replica.log
+    if raft.applied_index == raft.commit_index:
+        return log.base_index
+    return log.base_keeping(raft.commit_index, raft._replica.settings.log_keep_bytes)
