@@ -59,11 +59,20 @@ export class PgGuard extends Guard {
     if (this.errors.first) return;
     const cancelled = this.#client.readyForQuery ? Promise.resolve(true) : cancelStatement(this.#client);
     await holdQueue(this.#client, cancelled);
-    if (await rollback) {
-      if (await cancelled) return;
-      await this.#trySend(""); // The next user's running statement needs its answer before the connection closes.
-    }
-    this.#discard();
+    if (!(await rollback)) this.#discard();
+    else if (!(await cancelled)) await this.#discardWhenIdle();
+  }
+
+  /** Closes the connection once its next user has no statement and no transaction open. */
+  async #discardWhenIdle(): Promise<void> {
+    const { connection } = this.#client;
+    const onReady = ({ status }: { status: string }): void => {
+      if (status !== "I" || !this.#client.readyForQuery) return;
+      connection.off("readyForQuery", onReady);
+      this.#discard();
+    };
+    connection.on("readyForQuery", onReady);
+    await this.#trySend(""); // The server reports its status only after a statement.
   }
 
   readonly #listeners = Object.entries({

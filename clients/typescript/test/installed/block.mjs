@@ -193,6 +193,23 @@ check(
   },
 );
 
+check(
+  "a failed cancel closes the connection only after the next block",
+  ["knex"],
+  2,
+  async (sell, { source }, context) => {
+    interceptCancels(context, (socket) => socket.destroy(new Error("reset")));
+    const backend = async (sql) => (await sql.raw("SELECT pg_backend_pid() AS pid")).rows[0].pid;
+    let used;
+    const sellAgain = async (tx) => {
+      await tx.raw(SELL);
+      used = await backend(tx);
+    };
+    await behindSlowRollback(sell, 5.5, () => sell(sellAgain));
+    assert.notEqual(await backend(source), used);
+  },
+);
+
 check("an unanswered cancel spares the pool's next user", ["knex"], 1, (sell, { source }, context) => {
   interceptCancels(context, () => {});
   return behindSlowRollback(sell, 5.5, () => source.transaction((tx) => tx.raw(SELL)));
