@@ -95,7 +95,7 @@ export class Link {
     this.session = session;
     const { node } = session;
     if (node !== undefined && !this.nodes.includes(node)) this.nodes = [...this.nodes.slice(-1), node];
-    if (old && now() - old.openedAt >= STABLE_MS) this.#backoff.reset();
+    if (old) this.#backoff.reset(); // It might have lasted, however short it was.
     return old;
   }
 
