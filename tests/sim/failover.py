@@ -40,6 +40,9 @@ def change_leader_under_a_queue(scenario) -> None:
     slow.freeze()
     old = scenario.leader()
     how = rng.choice(("transfer", "stop", "kill", "partition"))
+    for client in clients:
+        # A client that hangs up before the old leader steps down has left its queue, so no pause waits for it.
+        client.patient = how in ("transfer", "stop")
     world.say(old.name, "leader change", how)
     if how == "transfer":
         old.call(lambda: old.node.transfer(None))

@@ -38,6 +38,8 @@ class LockClient:
         self.name = name
         self.pending: list[Attempt] = []
         self.generating = False
+        self.patient = False
+        """Whether it waits for a former leader's replies, as the libraries do for 2 s."""
         self._frozen = self._suspended = False
         self._addresses, self._next_session = addresses, next_session
         self._sessions: dict[str, Session] = {}
@@ -199,6 +201,8 @@ class LockClient:
     def _follow(self, leader) -> None:
         """Give up on attempts at any other node. They are cancelled at the new leader and repeated."""
         self._leader = leader
+        if self.patient:
+            return
         for attempt in self.pending:
             if attempt.session is not None and attempt.session.address != leader:
                 self._close(attempt.session)
