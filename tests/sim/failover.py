@@ -43,17 +43,7 @@ def change_leader_under_a_queue(scenario) -> None:
     for client in clients:
         # A client that hangs up before the old leader steps down has left its queue, so no pause waits for it.
         client.patient = how in ("transfer", "stop")
-    world.say(old.name, "leader change", how)
-    if how == "transfer":
-        old.call(lambda: old.node.transfer(None))
-    elif how == "stop":
-        old.stop()
-    elif how == "kill":
-        old.kill(power=False)
-    else:
-        for other in scenario.machines:
-            scenario.network.cut(old.machine, other)
-            scenario.network.cut(other, old.machine)
+    _depose(scenario, old, how)
     deadline_ns = world.now + 10 * S
     while world.now < deadline_ns and not _serves_instead(scenario.leader(), old):
         world.run(world.now + MS)
@@ -83,6 +73,20 @@ def change_leader_under_a_queue(scenario) -> None:
             order = [(one.outcome, one.token and one.token - tokens[0]) for one in calls]
             raise Violation("queue order across leaders", f"{how}: {order}")
     start_calls_together(scenario, clients[1])
+
+
+def _depose(scenario, old, how: str) -> None:
+    scenario.world.say(old.name, "leader change", how)
+    if how == "transfer":
+        old.call(lambda: old.node.transfer(None))
+    elif how == "stop":
+        old.stop()
+    elif how == "kill":
+        old.kill(power=False)
+    else:
+        for other in scenario.machines:
+            scenario.network.cut(old.machine, other)
+            scenario.network.cut(other, old.machine)
 
 
 def _queue_on_a_key_with_room(scenario, clients) -> tuple[Call, list[Call]]:
