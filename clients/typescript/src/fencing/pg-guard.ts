@@ -3,7 +3,15 @@
 import { changesRows, endingOf } from "../core/sql.js";
 import { type Callback, deliver } from "./connection.js";
 import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
-import { cancelStatement, discard, holdQueue, isWireClient, type PgResult, type WireClient } from "./pg.js";
+import {
+  cancelStatement,
+  discard,
+  holdQueue,
+  isWireClient,
+  type PgResult,
+  retire,
+  type WireClient,
+} from "./pg.js";
 
 const WARNING = "01000";
 
@@ -60,16 +68,16 @@ export class PgGuard extends Guard {
     const cancelled = this.#client.readyForQuery ? Promise.resolve(true) : cancelStatement(this.#client);
     await holdQueue(this.#client, cancelled);
     if (!(await rollback)) this.#discard();
-    else if (!(await cancelled)) await this.#discardWhenIdle();
+    else if (!(await cancelled)) await this.#retireWhenIdle();
   }
 
-  /** Closes the connection once its next user has no statement and no transaction open. */
-  async #discardWhenIdle(): Promise<void> {
+  /** Waits until no transaction is open, because a fenced block takes the error for a lost connection. */
+  async #retireWhenIdle(): Promise<void> {
     const { connection } = this.#client;
     const onReady = ({ status }: { status: string }): void => {
       if (status !== "I" || !this.#client.readyForQuery) return;
       connection.off("readyForQuery", onReady);
-      this.#discard();
+      retire(this.#client);
     };
     connection.on("readyForQuery", onReady);
     await this.#trySend(""); // The server reports its status only after a statement.

@@ -19,7 +19,7 @@ export interface PgClient extends Pick<EventEmitter, "on" | "off"> {
 }
 
 /** The JavaScript client. Unlike the native one or a wrapper, it shows the server's messages. */
-export interface WireClient extends PgClient {
+export interface WireClient extends PgClient, Pick<EventEmitter, "emit" | "listenerCount"> {
   readonly connection: EventEmitter & { readonly stream: Socket };
   readonly readyForQuery: boolean;
   readonly host: string;
@@ -71,6 +71,12 @@ export async function holdQueue(client: WireClient, cancel: Promise<boolean>): P
   stream.pause();
   await within(HOLD_MS, cancel, () => false);
   stream.resume();
+}
+
+/** Makes the pool close the connection before it has another user. Its current user can go on. */
+export function retire(client: WireClient): void {
+  const message = "the connection is not reused, because a request to cancel its statement may still arrive";
+  if (client.listenerCount("error")) client.emit("error", new Error(message));
 }
 
 /** Closes a connection that is unsafe to reuse. Every pool discards a client that has reported an error. */

@@ -210,6 +210,11 @@ check(
   },
 );
 
+check("a failed cancel spares a series of statements", ["knex"], 2, (sell, { source }, context) => {
+  interceptCancels(context, (socket) => socket.destroy(new Error("reset")));
+  return behindSlowRollback(sell, 5.5, () => source.schema.raw(SELL).raw("SELECT pg_sleep(0.2)").raw(SELL));
+});
+
 check("an unanswered cancel spares the pool's next user", ["knex"], 1, (sell, { source }, context) => {
   interceptCancels(context, () => {});
   return behindSlowRollback(sell, 5.5, () => source.transaction((tx) => tx.raw(SELL)));
