@@ -4,6 +4,7 @@ import asyncio
 import gc
 import logging
 import sys
+import threading
 import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ from tests.support.lock_table import FakeLockTable
 from tests.support.threaded_server import ThreadedServer
 from tests.support.waiting import soon
 from ticketing.client import Counters, Event, EventKind, TicketBroker, TicketError
+from ticketing.client.calls.acquire import conclude
 
 
 async def test_waits_holds_and_timeouts_are_counted(new_server, new_broker, clock):
@@ -140,6 +142,36 @@ def test_blocking_calls_emit_events():
             assert counters.ended == {"released": 1}
     finally:
         threaded.stop()
+
+
+def test_a_grant_that_races_with_a_cancellation_ends_its_call_once(monkeypatch):
+    """Library seed 109349: the caller left while the broker's thread was about to report the grant."""
+    granted, left = threading.Event(), threading.Event()
+
+    def conclude_late(*arguments):
+        granted.set()
+        left.wait(5)
+        return conclude(*arguments)
+
+    async def cancel_at_the_grant(broker):
+        call = asyncio.ensure_future(broker.lock("key").acquire())
+        assert await asyncio.to_thread(granted.wait, 5)
+        while call.cancel():  # noqa: ASYNC110 - like anyio, which cancels every await
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr("ticketing.client.calls.acquire.conclude", conclude_late)
+    threaded, counters = ThreadedServer(), Counters()
+    try:
+        with TicketBroker([threaded.address], on_event=counters) as broker:
+            assert broker.wait_ready_sync(5)  # The next loop's first calls then use the broker's thread.
+            asyncio.run(cancel_at_the_grant(broker))
+            assert threaded.locks.holder(b"key")
+            left.set()
+            threaded.wait_until(lambda: not threaded.locks.holder(b"key"))
+    finally:
+        threaded.stop()
+    assert (counters.waiting, counters.holding, counters.acquired) == (0, 0, 0)
+    assert (counters.failed, counters.ended) == ({"indeterminate": 1}, {})
 
 
 @pytest.mark.costly

@@ -190,11 +190,15 @@ def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:
         dispatcher.release_unwanted(request)
         raise _failed(dispatcher, request, unusable_grant(dispatcher, request, left_ns))
     settings, claim = dispatcher.settings, request.claim
+    granted_ns = request.read_ns
     if settings.events is not None:
         asked_ns = request.started_ns
         if claim is not None:
             asked_ns, claim.asked_ns = claim.asked_ns, 0
-        settings.events.acquired(request.keys, request.read_ns - asked_ns)
+        if asked_ns:
+            settings.events.acquired(request.keys, granted_ns - asked_ns)
+        else:
+            granted_ns = 0  # The caller has left on another thread, and reported the call as failed.
     lease = LeaseState(
         settings,
         dispatcher.domains,
@@ -203,7 +207,7 @@ def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:
         request.domain,
         request.lease,
         end_ns,
-        request.read_ns,
+        granted_ns,
     )
     if claim is not None:
         lease.keys, lease.slot, lease.shared = claim.keys, request.slot, claim.limit == SHARED
