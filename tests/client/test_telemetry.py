@@ -144,6 +144,16 @@ def test_blocking_calls_emit_events():
         threaded.stop()
 
 
+async def test_a_clock_that_reads_zero_hides_no_call(new_server):
+    server, counters = await new_server(), Counters()
+    FakeLockTable(server)
+    async with (
+        TicketBroker([server.address], on_event=counters, clock=lambda: 0) as broker,
+        broker.lock("key"),
+    ):
+        assert (counters.waiting, counters.acquired) == (0, 1)
+
+
 def test_a_grant_that_races_with_a_cancellation_ends_its_call_once(monkeypatch):
     """Library seed 109349: the caller left while the broker's thread was about to report the grant."""
     granted, left = threading.Event(), threading.Event()

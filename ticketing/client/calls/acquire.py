@@ -174,7 +174,7 @@ async def _accept_outcome(dispatcher: Dispatcher, request: Acquire, unconfirmed:
 def report_asked(events: EventEmitter, request: Acquire) -> None:
     """Report the start of a call. The later requests of a `Lock` call belong to the same event."""
     if (claim := request.claim) is not None:
-        if claim.asked_ns:
+        if claim.asked_ns is not None:
             return
         claim.asked_ns = request.started_ns
     events.emit(EventKind.ASKED, request.key, keys=request.keys)
@@ -192,10 +192,10 @@ def conclude(dispatcher: Dispatcher, request: Acquire, now: int) -> LeaseState:
     settings, claim = dispatcher.settings, request.claim
     granted_ns = request.read_ns
     if settings.events is not None:
-        asked_ns = request.started_ns
+        asked_ns: int | None = request.started_ns
         if claim is not None:
-            asked_ns, claim.asked_ns = claim.asked_ns, 0
-        if asked_ns:
+            asked_ns, claim.asked_ns = claim.asked_ns, None
+        if asked_ns is not None:
             settings.events.acquired(request.keys, granted_ns - asked_ns)
         else:
             granted_ns = 0  # The caller has left on another thread, and reported the call as failed.

@@ -291,8 +291,8 @@ class LockCall:
         note_caller(error)
         self._runtime.settings.note_failure(error)
         claim = claim or self._claim
-        asked_ns, claim.asked_ns = claim.asked_ns, 0
-        if asked_ns and (events := self._runtime.settings.events) is not None:
+        asked_ns, claim.asked_ns = claim.asked_ns, None
+        if asked_ns is not None and (events := self._runtime.settings.events) is not None:
             events.failed(claim.keys, error, self._runtime.settings.clock() - asked_ns)
 
     def _next_request(self, now: int, shortest_ns: int = 0) -> Acquire | None:

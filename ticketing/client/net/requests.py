@@ -91,8 +91,8 @@ class Claim:
     """The queue position of the previous request, or 0 if there was none."""
     cancel: Retryable | None = None
     """The cancel of a lost request, which must be confirmed before the next request is sent."""
-    asked_ns: int = 0
-    """When the call reported the event `asked`, or 0 if it owes no `acquired` or `failed`."""
+    asked_ns: int | None = None
+    """When the call reported the event `asked`, or None if it owes no `acquired` or `failed`."""
 
 
 class Acquire:
