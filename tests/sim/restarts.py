@@ -213,7 +213,11 @@ def _restart_one(scenario):
     scenario.until(lambda: machine.process.node.raft and machine.process.node.local.member.was_voter, 30 * S)
     scenario.world.run(scenario.world.now + 500 * MS)
     member = machine.process.node.local.member
-    return (lambda: setattr(machine.disk, "files", files)) if member and member.was_voter else None
+    if member and member.was_voter:
+        return lambda: setattr(machine.disk, "files", files)
+    # If another node was down too, the domain has ended. Its successor must not count as that of the next restart.
+    scenario.until(scenario.leader, FORMS_WITHIN_NS)
+    return None
 
 
 def _pause_some(scenario) -> list:

@@ -44,6 +44,7 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
         pytest.param(104421, id="a postponed try is overtaken"),
         pytest.param(106082, id="a replacement waits behind a learner that never catches up"),
         pytest.param(117099, id="a slow client hears of the new leader before the old one does"),
+        pytest.param(120583, id="a recovery is under way when the restarts begin"),
         pytest.param(902203, id="a former domain answers a cancel"),
     ],
 )
