@@ -459,6 +459,7 @@ final class Acquire extends Request {
         return;
       }
       report(Event.Type.FAILED, Observation.CANCELLED);
+      engine.leases.remove(lease); // A grant that had no ACQUIRED event must have no RELEASED one.
     }
     lease.release(false);
   }

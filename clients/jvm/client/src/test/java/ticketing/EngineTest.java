@@ -44,6 +44,7 @@ class EngineTest {
     final Set<Long> cancelled = new HashSet<>();
     final Set<Long> firsts = new HashSet<>();
     final List<String> logs = new ArrayList<>();
+    final List<Event.Type> events = new ArrayList<>();
     String lastText = "";
     long tokens;
     long roundTrip;
@@ -75,7 +76,9 @@ class EngineTest {
     }
 
     @Override
-    public void event(Event.Type type, String subject, long nanos, Origin origin, String outcome) {}
+    public void event(Event.Type type, String subject, long nanos, Origin origin, String outcome) {
+      events.add(type);
+    }
 
     Acquire acquire(LockRequest request) {
       Acquire acquire = new Acquire(engine, request, Origin.NONE, engine.timers.now, true);
@@ -222,6 +225,21 @@ class EngineTest {
       assertTrue(
           starts.containsAll(world.firsts), "a repeat changed its start time with seed " + seed);
     }
+  }
+
+  @Test
+  void aGrantThatArrivesAfterACancelIsReleasedWithoutAnEvent() {
+    World world = new World(1);
+    world.run(30);
+    world.events.clear();
+    Acquire call = world.acquire(LockRequest.of("k"));
+    call.result.cancel(false); // The caller's thread does this before it posts the undo.
+    world.serveAfter(1);
+    call.undo();
+    world.run(30);
+    assertEquals(1, world.tokens);
+    assertEquals(Map.of(), world.tokenOfOwner);
+    assertEquals(List.of(Event.Type.FAILED), world.events);
   }
 
   @Test
