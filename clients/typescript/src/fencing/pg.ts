@@ -76,6 +76,9 @@ export async function holdQueue(client: WireClient, cancel: Promise<boolean>): P
 /** Makes the pool close the connection before it has another user. Its current user can go on. */
 export function retire(client: WireClient): void {
   const message = "the connection is not reused, because a request to cancel its statement may still arrive";
+  // A `pg.Pool` does not listen to a client that is in use. Knex's own pool does, and gives it no `release`.
+  const release = client.release?.bind(client);
+  if (release) client.release = () => release(true);
   if (client.listenerCount("error")) client.emit("error", new Error(message));
 }
 

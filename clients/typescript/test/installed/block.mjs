@@ -195,7 +195,7 @@ check(
 
 check(
   "a failed cancel closes the connection only after the next block",
-  ["knex"],
+  ["knex", "knexOnPool"],
   2,
   async (sell, { source }, context) => {
     interceptCancels(context, (socket) => socket.destroy(new Error("reset")));

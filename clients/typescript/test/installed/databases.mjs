@@ -45,6 +45,11 @@ const DRIVERS = {
     const source = knex({ client: "pg", connection, pool: { min: 0, max: 1 }, log: { warn: ignore } });
     return { source, execute: (trx, sql) => trx.raw(sql), end: (trx, how) => trx[how]() };
   },
+  knexOnPool(settings) {
+    const connectionPool = newPool(settings);
+    const source = knex({ client: "pg", connectionPool, log: { warn: ignore } });
+    return { source, execute: (trx, sql) => trx.raw(sql), close: () => connectionPool.end() };
+  },
   drizzle(settings) {
     const source = drizzle(newPool(settings));
     const execute = (tx, sql) => tx.execute(sql);
