@@ -19,7 +19,7 @@ export interface PgClient extends Pick<EventEmitter, "on" | "off"> {
 }
 
 /** The JavaScript client. Unlike the native one or a wrapper, it shows the server's messages. */
-export interface WireClient extends PgClient, Pick<EventEmitter, "emit" | "listenerCount"> {
+export interface WireClient extends PgClient, Pick<EventEmitter, "emit"> {
   readonly connection: EventEmitter & { readonly stream: Socket };
   readonly readyForQuery: boolean;
   readonly host: string;
@@ -79,7 +79,11 @@ export function retire(client: WireClient): void {
   // A `pg.Pool` does not listen to a client that is in use. Knex's own pool does, and gives it no `release`.
   const release = client.release?.bind(client);
   if (release) client.release = () => release(true);
-  if (client.listenerCount("error")) client.emit("error", new Error(message));
+  try {
+    client.emit("error", new Error(message));
+  } catch {
+    // The client or its pool throws the error if nobody listens, which would end the process.
+  }
 }
 
 /** Closes a connection that is unsafe to reuse. Every pool discards a client that has reported an error. */

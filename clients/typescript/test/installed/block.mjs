@@ -49,6 +49,7 @@ const GUARDED = ["pool", "knex", "drizzle", "typeorm"];
 const LIMIT = { query_timeout: 1200 };
 const naming = (pattern) => (error) => pattern.test(`${error} ${error.cause}`);
 const wrapped = (orm, members) => ({ ...members, transaction: (run) => orm.transaction(run) });
+const backend = async (sql) => (await sql.raw("SELECT pg_backend_pid() AS pid")).rows[0].pid;
 const soldOut = () => Promise.reject(new Error("sold out"));
 
 check("a fake ticket is released, or lost", ["pool"], 1, async (sell) => {
@@ -199,7 +200,6 @@ check(
   2,
   async (sell, { source }, context) => {
     interceptCancels(context, (socket) => socket.destroy(new Error("reset")));
-    const backend = async (sql) => (await sql.raw("SELECT pg_backend_pid() AS pid")).rows[0].pid;
     let used;
     const sellAgain = async (tx) => {
       await tx.raw(SELL);
@@ -209,6 +209,13 @@ check(
     assert.notEqual(await backend(source), used);
   },
 );
+
+check("a failed cancel closes an idle connection", ["knexOnPool"], 0, async (sell, { source }, context) => {
+  interceptCancels(context, (socket) => socket.destroy(new Error("reset")));
+  const first = await backend(source);
+  await behindSlowRollback(sell, 5.5, () => {});
+  assert.notEqual(await backend(source), first);
+});
 
 check("a failed cancel spares a series of statements", ["knex"], 2, (sell, { source }, context) => {
   interceptCancels(context, (socket) => socket.destroy(new Error("reset")));

@@ -46,7 +46,7 @@ const DRIVERS = {
     return { source, execute: (trx, sql) => trx.raw(sql), end: (trx, how) => trx[how]() };
   },
   knexOnPool(settings) {
-    const connectionPool = newPool(settings);
+    const connectionPool = new pg.Pool({ ...settings, max: 1 }); // Many programs add no error listener.
     const source = knex({ client: "pg", connectionPool, log: { warn: ignore } });
     return { source, execute: (trx, sql) => trx.raw(sql), close: () => connectionPool.end() };
   },
