@@ -22,6 +22,8 @@ _KERNEL_OPTIONS = (
     *("norandmaps", "mitigations=off"),
     # The kernel would take the delays of a busy host for faults of its timers.
     *("tsc=nowatchdog", "no_timer_check"),
+    # With a deep queue, QEMU 7.2's disk sometimes stops answering while the kernel replays its journal.
+    "nvme.io_queue_depth=2",
     # The kernel writes no file in the background, so a power cut loses all data that nobody has synced.
     "sysctl.vm.dirty_writeback_centisecs=0",
 )
