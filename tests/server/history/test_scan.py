@@ -1,5 +1,6 @@
 """A search unpacks only what it needs, and gives the same rows whatever happens between its steps."""
 
+import time
 from contextlib import closing
 from random import Random
 
@@ -113,7 +114,8 @@ def test_long_search_takes_turns_and_then_names_the_rest_as_a_gap(store, monkeyp
     while not (job.scan and job.scan.rows):
         assert store.advance(job, at(0)) is None
         store.close()  # As after a failed write.
-    job.began_s -= store_module.SEARCH_S
+    # The job read the real clock, which is ahead of this one after a stall.
+    job.began_s = time.monotonic() - store_module.SEARCH_S
     stored = store.advance(job, at(0))
     (gap,) = (gap for gap in stored.coverage.gaps if gap.why == "not_searched")
     assert [row.last_ms for row in stored.rows] == [at(2 * SPAN_TOKENS), at(SPAN_TOKENS)]
