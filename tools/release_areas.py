@@ -45,9 +45,12 @@ AREAS = {
     "clients/jvm/* tests/libraries/jvm/*": f"released-jvm|jdk-.*|scale|{_LIBRARY}",
     "tests/conformance/*": "exhaustive-(deadlines|rest)|mutants-match|(node|go|jdk|rust)-.*",
     "tests/sim/*": "simulator|models|new-seeds|compiled|exhaustive-virtual",
+    "tests/server/*": "compiled|scale|exhaustive-.*|imitated-mac|python-.*",
     "tests/project/*": "released-.*|compiled|exhaustive-(virtual|rest)|oldest-dependencies",
     "benchmarks/*": "scale|exhaustive-rest",
     "examples/*": "exhaustive-rest",
+    # No suite runs differently because of this table, and CI tests it.
+    "tools/release_areas.py": ALWAYS,
 }
 """From patterns of paths to a pattern of suite names. A file belongs to the first area that matches it.
 
