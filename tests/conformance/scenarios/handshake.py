@@ -307,7 +307,8 @@ async def waiting_for_a_proof(
     server.keeps_alive = False
     broker = await ctx.broker(server, driver=driver)
     waits = [asyncio.ensure_future(broker.ready(each)) for each in waits_s]
-    await broker.ready(0)
+    await asyncio.sleep(0)  # A task sends its call only when it first runs.
+    await broker.ready(0)  # Calls start in order, so the waits have begun.
     async with frozen_before_the_first_line(server, driver, DOUBT_S + 0.5, cut=False):
         pass
     await asyncio.sleep(0.5)
