@@ -1,6 +1,8 @@
-"""Compares the results of the last release's tests with the list of expected differences."""
+"""Compares the list of differences from the last release with that release's tests, and with the changelog."""
 
+import re
 import xml.etree.ElementTree as ET
+from collections import Counter
 from pathlib import Path
 from typing import Literal
 
@@ -9,9 +11,20 @@ import msgspec
 FILE = Path(__file__).with_suffix(".toml")
 
 
+class Break(msgspec.Struct, forbid_unknown_fields=True):
+    """A deliberate change that a program of the last release's manual notices."""
+
+    step: str
+    """The heading of its upgrade step in the changelog."""
+    gain: str
+    removes: list[str] = []
+    """Lines of `released.txt` and `released_jvm.txt`."""
+
+
 class Explained(msgspec.Struct, forbid_unknown_fields=True):
-    kind: Literal["private name", "message for people", "corrected wrong result"]
+    kind: Literal["private name", "message for people", "earlier release", "break"]
     why: str
+    """For a break, its `step`."""
     file: str
 
 
@@ -33,6 +46,25 @@ class Differences(msgspec.Struct, forbid_unknown_fields=True):
     skips: list[str] = []
     failures: list[Failure] = []
     edits: list[Edit] = []
+    breaks: list[Break] = []
+
+    @property
+    def removed(self) -> set[str]:
+        return {line for each in self.breaks for line in each.removes}
+
+    def compare_steps(self, changelog: str) -> list[str]:
+        """Return a problem for each break and upgrade step that lacks the other. `changelog` is a release's entry."""
+        section = changelog.partition("\n### Upgrade steps\n")[2].partition("\n### ")[0]
+        steps = Counter(re.findall(r"^#### (.*)", section, re.MULTILINE))
+        breaks = Counter(each.step for each in self.breaks)
+        named = {each.why for each in (*self.failures, *self.edits) if each.kind == "break"}
+        return [
+            *(f"the changelog lacks the upgrade step {step!r}" for step in breaks - steps),
+            *(
+                f"{FILE.name} lacks the break {step!r}"
+                for step in sorted({*(steps - breaks), *named - {*breaks}})
+            ),
+        ]
 
     def edit(self, tree: Path, project: Path) -> list[str]:
         """Edit the released tests in `tree`, and return a problem for each stale entry."""

@@ -94,9 +94,11 @@ def main() -> int:
     for problem in problems:
         print(f"FAILED {problem}")
     if problems:
-        print(f"The tests are in {tree}. Undo a break, and explain any other difference in {FILE}.")
+        print(
+            f"The tests are in {tree}. Undo an accidental break, and explain any other difference in {FILE}."
+        )
         return 1
-    print(f"These tests of {LAST_RELEASE} found no break. {FILE.name} explains any failure above.")
+    print(f"These tests of {LAST_RELEASE} found no accidental break. {FILE.name} explains any failure above.")
     return 0
 
 

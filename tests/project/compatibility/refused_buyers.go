@@ -1,4 +1,4 @@
-// Since 1.2.0: a handler answers 409 if its context has ended, and 500 for any other error.
+// A handler answers 409 if its context has ended, and 500 for any other error.
 package main
 
 import (

@@ -1,8 +1,8 @@
 """Lists the public surface of the installed program, one item per line.
 
-`released.txt` is this list for version 1.10.0, which includes the earlier releases'. To record a new one,
+`released.txt` is this list for the last release. To record a new one,
 run `python -m tests.project.compatibility.surface > tests/project/compatibility/released.txt`.
-The diff must only add lines, except where a required argument has become optional.
+The diff may only remove lines that a break in `differences.toml` lists, or whose required argument has become optional.
 """
 
 import asyncio

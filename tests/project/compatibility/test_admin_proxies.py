@@ -1,4 +1,4 @@
-"""The admin client still works behind the HTTP proxies that version 1.3 worked with."""
+"""The admin client works behind HTTP proxies."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""A job under `ticketing run` still gets the signals and the locale of version 1.3, and its caller the same output."""
+"""A job under `ticketing run` gets its caller's signals and locale, and the caller gets the job's output."""
 
 import os
 import subprocess

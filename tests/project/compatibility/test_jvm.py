@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.project.compatibility.differences import read_differences
 from tests.project.compatibility.jvm_surface import surface
 from tests.support.needs import missing
 
@@ -37,7 +38,7 @@ def test_the_released_jvm_interface_stays(module):
     released = {line for line in RELEASED if re.match(rf"{re.escape(package)}\.[A-Z]", line)}
     current = surface(classes)
     assert released
-    assert sorted(released - current) == []
+    assert sorted(released - current - read_differences().removed) == []
     assert sorted(filter(breaks, current - released)) == []
 
 

@@ -1,9 +1,11 @@
-"""The run of the last release's tests accepts only what its list explains."""
+"""The run of the last release's tests accepts only what its list explains, and each break has its upgrade step."""
 
 import pytest
 
-from tests.project.compatibility.differences import Differences, Edit, Failure, read_differences
+from tests.project.compatibility.differences import Break, Differences, Edit, Failure, read_differences
 from tests.project.compatibility.last_release import PARTS, Part, run
+from tests.support.releases import LAST_VERSION
+from tests.support.source_tree import PROJECT
 from tools.release_suites import SUITES
 
 LISTED = Differences(["too new"], [Failure("private name", "", "tests/test_a.py", ["listed"], "renamed")])
@@ -51,3 +53,28 @@ def test_the_release_check_runs_every_part_and_every_listed_failure():
     assert {suite.command.split()[-1] for suite in SUITES if "last_release" in suite.command} == set(PARTS)
     folders = tuple(folder for part in PARTS.values() for folder in part.folders.split())
     assert [each.file for each in read_differences().failures if not each.file.startswith(folders)] == []
+
+
+def test_each_break_has_one_upgrade_step_in_the_changelog():
+    newer, found, _ = (PROJECT / "CHANGELOG.md").read_text().partition(f"\n## {LAST_VERSION} ")
+    assert found
+    assert read_differences().compare_steps(newer) == []
+
+
+@pytest.mark.parametrize(
+    ("breaks", "steps", "named", "problem"),
+    [
+        ("A", "A", "A", None),
+        ("AB", "A", "A", "lacks the upgrade step 'B'"),
+        ("AA", "A", "A", "lacks the upgrade step 'A'"),
+        ("A", "AB", "A", "lacks the break 'B'"),
+        ("A", "A", "B", "lacks the break 'B'"),
+    ],
+)
+def test_a_break_or_a_step_without_the_other_is_found(breaks, steps, named, problem):
+    listed = Differences(
+        edits=[Edit("break", named, "", "", "")], breaks=[Break(step, "") for step in breaks]
+    )
+    headings = "".join(f"\n#### {step}\n" for step in steps)
+    problems = listed.compare_steps(f"## Unreleased\n\n### Upgrade steps\n{headings}\n### Added\n\n#### B\n")
+    assert [problem in each for each in problems] == ([True] if problem else [])

@@ -1,11 +1,10 @@
-"""Programs that were written from an earlier release's manual still work.
+"""Programs that follow the last release's manual still work.
 
-Each file in `programs` names that release in its first line, and exits with 0 if it got what its author expected.
+Each file in `programs` exits with 0 if it got what its author expected.
 `TESTS_RELEASE=COMMIT` runs them with that commit's node and libraries instead of this checkout's.
 """
 
 import asyncio
-import re
 import subprocess
 from pathlib import Path
 
@@ -21,15 +20,9 @@ PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.*"))
 ONE_WAY_S = 0.15
 
 
-def version(file, prefix):
-    return tuple(map(int, re.search(rf"{prefix}(\d+)\.(\d+)", file.read_text()).groups()))
-
-
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.name)
 async def test_program(program, make_cluster, tmp_path):
     package = source("ticketing")
-    if version(package / "ticketing/__init__.py", '__version__ = "') < version(program, "Since "):
-        pytest.skip("the program was written for a later release")
     command, cluster = build(program, tmp_path), make_cluster(1, program=package)
     cluster.start()
     node = await cluster.leader()

@@ -1,4 +1,4 @@
-"""Programs that worked with an earlier Python client: last saves, `max_waiting`, and errors of their own."""
+"""Python programs that follow the last release's manual: last saves, `max_waiting`, and errors of their own."""
 
 import asyncio
 import contextlib

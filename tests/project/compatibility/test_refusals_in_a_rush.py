@@ -1,4 +1,4 @@
-"""A Go handler that was written before leaders refused callers still works where they do.
+"""A Go handler that only checks its context also works where the leader refuses callers early.
 
 `TESTS_RELEASE=COMMIT` runs it with that commit's node and library instead of this checkout's.
 """

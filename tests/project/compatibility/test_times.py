@@ -1,4 +1,4 @@
-"""`locks history --since` still reads the ISO times that version 1.2 accepted."""
+"""`locks history --since` reads each form of ISO time."""
 
 from datetime import UTC, datetime
 from itertools import product

@@ -1,4 +1,4 @@
-// Since 1.1.0: an import locks all its rows at once, and a small pool does the blocking work.
+// An import locks all its rows at once, and a small pool does the blocking work.
 // It runs on another continent, where sending all requests can take longer than their wait.
 import java.time.Duration;
 import java.util.List;

@@ -1,4 +1,4 @@
-// Since 1.1.0: a service drains. Its sale and its leader's last save finish under their locks.
+// A service drains. Its sale and its leader's last save finish under their locks.
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.FutureTask;

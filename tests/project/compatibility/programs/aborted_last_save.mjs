@@ -1,4 +1,4 @@
-// Since 1.3.0: a leader limits its last save with its own controller. A save that hangs during a deploy is reported.
+// A leader limits its last save with its own controller. A save that hangs during a deploy is reported.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";

@@ -1,4 +1,4 @@
-"""Since 1.3.0: an audit compares the shop's own records with the history's export and searches, right after a sale."""
+"""An audit compares the shop's own records with the history's export and searches, right after a sale."""
 
 import asyncio
 import csv

@@ -1,4 +1,4 @@
-// Since 1.1.0: an import locks all its rows at once, and does synchronous work under each lock.
+// An import locks all its rows at once, and does synchronous work under each lock.
 // Together they block the event loop for longer than their wait.
 import assert from "node:assert/strict";
 import { TicketBroker } from "ticketing-client";

@@ -1,4 +1,4 @@
-"""Since 0.2.0: an import starts all its rows at once. Together they block the event loop for longer than their wait."""
+"""An import starts all its rows at once. Together they block the event loop for longer than their wait."""
 
 import asyncio
 import time

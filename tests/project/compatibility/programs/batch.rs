@@ -1,4 +1,4 @@
-// Since 1.1.0: an import locks all its rows at once, and blocks its only thread under each lock.
+// An import locks all its rows at once, and blocks its only thread under each lock.
 use std::time::Duration;
 
 use ticketing::{TicketBroker, TicketError};

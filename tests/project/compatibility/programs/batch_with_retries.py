@@ -1,4 +1,4 @@
-"""Since 1.2.0: thousands of exports share a semaphore, and each tries six times for a second before it is dropped."""
+"""Thousands of exports share a semaphore, and each tries six times for a second before it is dropped."""
 
 import asyncio
 import time

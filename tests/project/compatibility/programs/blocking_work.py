@@ -1,4 +1,4 @@
-"""Since 0.2.0: threads book transfers with a blocking driver, behind an audit that outlasts its lease."""
+"""Threads book transfers with a blocking driver, behind an audit that outlasts its lease."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor

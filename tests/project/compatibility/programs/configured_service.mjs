@@ -1,4 +1,4 @@
-// Since 1.0.0: a service that its variables configure needs no file, although it cannot enter HOME.
+// A service that its variables configure needs no file, although it cannot enter HOME.
 import { mkdirSync } from "node:fs";
 import { TicketBroker } from "ticketing-client";
 

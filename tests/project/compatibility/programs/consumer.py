@@ -1,4 +1,4 @@
-"""Since 0.2.0: a consumer reads a catalogue for each message, and a writer stalls it now and then."""
+"""A consumer reads a catalogue for each message, and a writer stalls it now and then."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-// Since 1.1.0: a job on another continent locks a batch of free keys, each within a context's deadline.
+// A job on another continent locks a batch of free keys, each within a context's deadline.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Since 1.1.0: a job on another continent locks a batch of free keys, and then finds one key taken."""
+"""A job on another continent locks a batch of free keys, and then finds one key taken."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Since 0.1.0: workers share a counter through the low-level `acquire`."""
+"""Workers share a counter through the low-level `acquire`."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-// Since 1.2.0: a leader passes its stop on to a long poll through its own controller. A deploy is no failure.
+// A leader passes its stop on to a long poll through its own controller. A deploy is no failure.
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { TicketBroker } from "ticketing-client";

@@ -1,4 +1,4 @@
-// Since 1.1.0: a shop gets 1,500 buyers a second for one key, and knows only timeouts and outages.
+// A shop gets 1,500 buyers a second for one key, and knows only timeouts and outages.
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-"""Since 0.2.0: a shop gets 700 buyers a second for a slow key, and knows only the error kind `timeout`."""
+"""A shop gets 700 buyers a second for a slow key, and knows only the error kind `timeout`."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-// Since 1.2.0: a leader waits for an order's lock with its own context, and wraps every error. A deploy is no failure.
+// A leader waits for an order's lock with its own context, and wraps every error. A deploy is no failure.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Since 1.1.0: a program starts many updates of one account together, on a new broker and again on a connected one."""
+"""A program starts many updates of one account together, on a new broker and again on a connected one."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Since 0.2.0: a price update waits its turn among buyers who have the same wait, but whose requests end after 1 s."""
+"""A price update waits its turn among buyers who have the same wait, but whose requests end after 1 s."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Since 1.2.0: readers wait for a dead writer's lease, while their event loop is blocked until their waits are over."""
+"""Readers wait for a dead writer's lease, while their event loop is blocked until their waits are over."""
 
 import asyncio
 import time

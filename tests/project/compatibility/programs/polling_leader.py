@@ -1,4 +1,4 @@
-"""Since 1.2.0: a blocking leader pauses between its rounds, and locks an order in each. A deploy is no failure."""
+"""A blocking leader pauses between its rounds, and locks an order in each. A deploy is no failure."""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""Since 1.0.0: a deploy script tries a key again and again, and reports whom it is waiting for."""
+"""A deploy script tries a key again and again, and reports whom it is waiting for."""
 
 from ticketing import LockTimeout, TicketBroker
 

@@ -1,4 +1,4 @@
-// Since 1.2.0: the jobs of a batch share a semaphore. Each has a few tries, and so needs every try to last its wait.
+// The jobs of a batch share a semaphore. Each has a few tries, and so needs every try to last its wait.
 package main
 
 import (

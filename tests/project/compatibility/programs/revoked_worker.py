@@ -1,4 +1,4 @@
-"""Since 1.3.0: an operator revokes the lock of a frozen worker, which has more buyers in the queue."""
+"""An operator revokes the lock of a frozen worker, which has more buyers in the queue."""
 
 import asyncio
 import multiprocessing

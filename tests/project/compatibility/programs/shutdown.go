@@ -1,4 +1,4 @@
-// Since 1.1.0: a scheduler writes a checkpoint under a second lock when it stops, and must learn if that fails.
+// A scheduler writes a checkpoint under a second lock when it stops, and must learn if that fails.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Since 1.1.0: a service drains on SIGTERM. Its sale and its leader's last save finish under their locks.
+// A service drains on SIGTERM. Its sale and its leader's last save finish under their locks.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { setTimeout } from "node:timers/promises";

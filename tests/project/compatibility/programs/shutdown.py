@@ -1,4 +1,4 @@
-"""Since 1.1.0: on SIGTERM, a service finishes its sale, lets its leader save, and leaves no key locked."""
+"""On SIGTERM, a service finishes its sale, lets its leader save, and leaves no key locked."""
 
 import asyncio
 import signal
