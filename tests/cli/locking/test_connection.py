@@ -83,18 +83,18 @@ async def test_token_refused_between_two_polls_is_not_an_outage():
 
 
 @pytest.mark.parametrize(
-    ("error", "cancel_answered", "json_code", "acquire_exit", "run_exit"),
+    ("error", "cancel_answered", "json_code", "exit_code"),
     [
-        (LockTimeout("held"), True, "not_acquired", 3, 3),
-        (QueueFull("rush"), True, "not_acquired", 3, 3),
-        (Unavailable("no leader"), True, "unreachable", 3, 7),
-        (Unavailable("no response"), False, "indeterminate", 5, 5),
-        (ServerBusy("quota"), True, "busy", 4, 4),
-        (ServerBusy("no majority", unavailable=True), True, "unreachable", 7, 7),
+        (LockTimeout("held"), True, "not_acquired", 3),
+        (QueueFull("rush"), True, "not_acquired", 3),
+        (Unavailable("no leader"), True, "unreachable", 7),
+        (Unavailable("no response"), False, "indeterminate", 5),
+        (ServerBusy("quota"), True, "busy", 4),
+        (ServerBusy("no majority", unavailable=True), True, "unreachable", 7),
     ],
 )
-def test_an_outage_is_reported_as_one_and_keeps_the_released_exit_codes(
-    fake_admin, run_cli, monkeypatch, error, cancel_answered, json_code, acquire_exit, run_exit
+def test_acquire_and_run_tell_an_outage_from_a_held_key(
+    fake_admin, run_cli, monkeypatch, error, cancel_answered, json_code, exit_code
 ):
     broker = mock.Mock(
         wait_ready=mock.AsyncMock(return_value=True),
@@ -106,9 +106,9 @@ def test_an_outage_is_reported_as_one_and_keeps_the_released_exit_codes(
     broker.lock.return_value.acquire.side_effect = error
     monkeypatch.setattr("ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: broker)
     code, out, _ = run_cli("acquire", "k", "--wait", "5", "--json")
-    assert (code, json.loads(out)["error"]["code"]) == (acquire_exit, json_code)
+    assert (code, json.loads(out)["error"]["code"]) == (exit_code, json_code)
     code, _, err = run_cli("run", "k", "--wait", "5", "--quiet", "--", "true")
-    assert (code, bool(err)) == (run_exit, True)
+    assert (code, bool(err)) == (exit_code, True)
 
 
 @pytest.mark.parametrize(

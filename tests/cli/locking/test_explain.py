@@ -56,7 +56,7 @@ def test_a_timeout_on_a_free_key_names_the_closed_clock_gate(fake_admin, waiting
     state = KeyState("k", (), 0, waiting, blocked_by, 1)
     failure = _not_acquired(access(), LockRequest(("k",), 4, 30, 10), state)
     assert (failure.code, "the clock check fails on node-1" in str(failure)) == (
-        ExitCode.NOT_ACQUIRED,
+        ExitCode.NOT_ACQUIRED if blocked_by else ExitCode.BUSY,
         not blocked_by,
     )
 
@@ -79,7 +79,9 @@ READER, PERMIT = HOLDER._replace(shared=True), HOLDER._replace(limit=2, slot=0)
         ([READER], 1, {"shared": True}, True),
     ],
 )
-def test_quiet_hides_a_timeout_only_if_another_client_explains_it(fake_admin, holders, waiting, asked, quiet):
+def test_timeout_counts_as_a_held_key_only_if_another_client_explains_it(
+    fake_admin, holders, waiting, asked, quiet
+):
     request = LockRequest(("k",), 4, 30, 0, quiet=True)._replace(**asked)
     failure = _not_acquired(access(), request, KeyState("k", holders, len(holders), waiting, None, 1))
-    assert (failure.code, failure.quiet) == (ExitCode.NOT_ACQUIRED, quiet)
+    assert (failure.code, failure.quiet) == (ExitCode.NOT_ACQUIRED if quiet else ExitCode.BUSY, quiet)

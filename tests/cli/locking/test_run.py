@@ -161,9 +161,9 @@ async def test_a_halt_or_an_outage_does_not_look_like_a_skip(make_cluster, tmp_p
     await until_async(halted, "the clock check fails", TIMEOUT_S)
     (host := tmp_path / "host").mkdir()  # without admin.toml
     client = Ticketing(shutil.copy(cluster.folder / "client.toml", host))
-    for option, expected in ("--once=4", 4), ("--wait=3", 3):
+    for option in "--once=4", "--wait=3":
         code, out, err = client.run("run", "job", option, "--quiet", "--", "echo", "ran")
-        assert (code, out, "clocks disagree" in err) == (expected, "", True), err
+        assert (code, out, "clocks disagree" in err) == (4, "", True), err
     for node in cluster.nodes:
         node.kill()
     code, out, err = client.run("run", "job", "--once=1", "--quiet", "--", "echo", "ran")
