@@ -135,7 +135,7 @@ class Broker:
 
     def attempt(self, key: str = "key", wait: float = 60) -> Acquire:
         """Start a call that reports a lost request. In a library without `acquire`, only a try-lock does."""
-        return self.acquire(key, wait if self.driver.library.first_release else 0)
+        return self.acquire(key, wait if self.driver.library.has_acquire else 0)
 
     async def ticket(
         self, key: str = "key", wait: float = 60, lease: float = 30, budget: float = 0
@@ -302,7 +302,7 @@ class Context:
 
 def refuse_everything(request: Request) -> None:
     """Time out every acquire and answer everything else with "not held"."""
-    request.answer({"A": "T", "Q": "T", "W": "T", "I": "B"}.get(request.frame.opcode, "N"))
+    request.answer({"Q": "T", "W": "T", "I": "B"}.get(request.frame.opcode, "N"))
 
 
 def milliseconds(seconds: float) -> int:

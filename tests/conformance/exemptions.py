@@ -4,17 +4,7 @@ from __future__ import annotations
 
 from tests.conformance.library import Library
 
-_NOT_FOR_NEWER_LIBRARIES = {
-    "the library needs servers of 0.2.0 or later": (
-        "an_acquire_to_a_legacy_server_is_an_a_frame",
-        "a_legacy_server_gets_only_legacy_frames",
-        "a_legacy_server_gets_no_extension",
-        "dropping_an_acquire_closes_a_legacy_session",
-        "a_late_auth_failed_is_auth",
-        "an_older_server_gets_plain_locks_only",
-        "an_older_server_gets_no_options",
-        "an_older_server_is_not_inspected",
-    ),
+_NOT_WITHOUT_ACQUIRE = {
     "the library has no `acquire`: it sends only `W`, accepts any wait, and moves its waiters to a new leader": (
         "an_acquire_is_a_q_frame",
         "a_wait_above_255_s_is_refused",
@@ -22,10 +12,7 @@ _NOT_FOR_NEWER_LIBRARIES = {
         "waiters_are_indeterminate_after_a_leader_crash",
     ),
 }
-_NOT_FOR_FIRST_LIBRARIES = {
-    "the library supports servers before 0.2.0": ("a_server_before_0_2_0_is_refused_by_name",),
-}
-_NOT_FOR_RUST = _NOT_FOR_FIRST_LIBRARIES | {
+_NOT_FOR_RUST = {
     "after `V`, the library waits only for the handover, and starts no longer search": (
         "a_try_waits_for_an_open_dial_although_most_addresses_are_stale",
     ),
@@ -39,13 +26,13 @@ _NOT_FOR_PYTHON_OR_TYPESCRIPT = {
         "a_wait_for_readiness_fails_if_the_search_finds_no_proof",
     ),
 }
-_ALL = _NOT_FOR_NEWER_LIBRARIES | _NOT_FOR_RUST | _NOT_FOR_PYTHON_OR_TYPESCRIPT
+_ALL = _NOT_WITHOUT_ACQUIRE | _NOT_FOR_RUST | _NOT_FOR_PYTHON_OR_TYPESCRIPT
 EXEMPT = {name for names in _ALL.values() for name in names}
 
 
 def exemption(library: Library, scenario: str) -> str:
     """Return why the scenario does not apply to the library, or an empty string if it does."""
-    table = _NOT_FOR_FIRST_LIBRARIES if library.first_release else _NOT_FOR_NEWER_LIBRARIES
+    table = {} if library.has_acquire else _NOT_WITHOUT_ACQUIRE
     if library.name == "rust":
         table = _NOT_FOR_RUST
     elif library.name.startswith(("python", "typescript")):

@@ -31,13 +31,13 @@ class Library(NamedTuple):
     """Why there is no command."""
     blocking: bool = False
     """Whether the library also has blocking calls."""
-    first_release: bool = False
-    """Whether the library keeps what its first release had: `acquire`, and support for servers before 0.2.0."""
+    has_acquire: bool = False
+    """Whether the library has the contract's `acquire` beside its locks."""
 
 
 def python_library() -> Library:
     return Library(
-        "python", (sys.executable, "-m", "tests.conformance.driver"), blocking=True, first_release=True
+        "python", (sys.executable, "-m", "tests.conformance.driver"), blocking=True, has_acquire=True
     )
 
 
@@ -46,9 +46,9 @@ def rust_library() -> Library:
     target = PROJECT / "clients" / "rust" / "target"
     candidates = [Path(named)] if named else target.glob("*/examples/conformance_driver")
     if built := [path for path in candidates if path.is_file()]:
-        return Library("rust", (str(max(built, key=os.path.getmtime)),), first_release=True)
+        return Library("rust", (str(max(built, key=os.path.getmtime)),), has_acquire=True)
     reason = "the Rust driver is not built: cargo build --example conformance_driver in clients/rust"
-    return Library("rust", (), reason, first_release=True)
+    return Library("rust", (), reason, has_acquire=True)
 
 
 def typescript_library() -> Library:

@@ -107,13 +107,6 @@ MUTANTS = (
         "(end_ns - now) // SECOND",
     ),
     Mutant(
-        "legacy-session-kept-after-cancel",
-        "dropping_an_acquire_closes_a_legacy_session",
-        "client/net/session.py",
-        'self.close("closed", "a request was cancelled")',
-        "pass",
-    ),
-    Mutant(
         "unanswered-acquire-not-cancelled",
         "a_lost_acquire_is_never_resent",
         "client/net/dispatcher.py",
@@ -343,13 +336,6 @@ MUTANTS = (
         "client/calls/lock_call.py",
         "oldest_tokens(self._holdings, runtime)",
         "()",
-    ),
-    Mutant(
-        "reader-sent-to-an-older-node",
-        "an_older_server_gets_no_options",
-        "client/net/session.py",
-        "return self.banner.readers",
-        "return True",
     ),
     Mutant(
         "watch-stays-with-a-silent-leader",

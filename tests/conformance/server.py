@@ -35,15 +35,13 @@ class Request(NamedTuple):
     at: float
 
     def grant(self, token: int, waited_ms: int = 0, slot: int | None = None) -> None:
-        """Reply with `G`, with `P` if there is a slot, or with `A` to a legacy acquire."""
+        """Reply with `G`, or with `P` if there is a slot."""
         number, key = self.frame.number, self.frame.key
         if slot is not None:
             self.session.send(wire.permit(token, number, slot, waited_ms, key))
-        elif self.frame.opcode in wire.ACQUIRE:
-            self.session.send(wire.granted_waited(token, number, waited_ms, key))
         else:
-            assert self.frame.opcode == "A", self.frame
-            self.session.send(wire.granted(token, number, key))
+            assert self.frame.opcode in wire.ACQUIRE, self.frame
+            self.session.send(wire.granted_waited(token, number, waited_ms, key))
 
     def state(self, version: int, *holders: tuple[object, ...], **fields: Any) -> None:
         """Reply to an `I` with `S`."""
@@ -102,17 +100,11 @@ class Session(asyncio.Protocol):
 
     def usual_banner(self) -> bytes:
         server = self.server
-        head = "TICKETING/1"
-        if server.extended:
-            head += "+x+w" if server.scheduling else "+x"
-            head += "+r" if server.scheduling and server.readers else ""
-            head += "+i" if server.scheduling and server.readers and server.inspection else ""
-            head += "+m" if server.exact_waits else ""
-            head += "+f" if server.queue_full else ""
-            head += "+o" if server.in_outage else ""
-            head += "+s" if server.standalone else ""
-            head += f"+d={server.domain}" if server.domain else ""
-            head += f"+n={server.address}"
+        head = "TICKETING/1+x+w+r+i+m+f"
+        head += "+o" if server.in_outage else ""
+        head += "+s" if server.standalone else ""
+        head += f"+d={server.domain}" if server.domain else ""
+        head += f"+n={server.address}"
         return f"{head} {self.nonce}\n".encode()
 
     def data_received(self, data: bytes) -> None:
@@ -145,7 +137,7 @@ class Session(asyncio.Protocol):
             if frame.opcode == "H":
                 self.hello, self.hello_at = frame.raw, time.monotonic()
             elif frame.opcode == "F":
-                if frame.raw != b"F\n" or self.reads_queue_full or not self.server.queue_full:
+                if frame.raw != b"F\n" or self.reads_queue_full:
                     self.server.fault = f"unexpected frame {frame.raw!r}"
                 self.reads_queue_full = True
             elif frame.opcode == "W" and frame.number == 0:
@@ -154,12 +146,11 @@ class Session(asyncio.Protocol):
                 self.server.take(Request(self, frame, time.monotonic()))
 
     def first_line(self) -> None:
-        """Finish the handshake. A legacy server sends no first line."""
+        """Finish the handshake."""
         server = self.server
-        if server.extended:
-            leader = server.address if server.leader == OWN else server.leader
-            self.send((wire.text("L", leader) if leader else b"\n") + server.behind_first_line)
-            server.behind_first_line = b""
+        leader = server.address if server.leader == OWN else server.leader
+        self.send((wire.text("L", leader) if leader else b"\n") + server.behind_first_line)
+        server.behind_first_line = b""
         self.opened.set()
         server.changed.set()
 
@@ -200,18 +191,11 @@ class Session(asyncio.Protocol):
 
 
 class Server:
-    """Listens on a free loopback port. By default it is a leader of version 1.1 that accepts any client token."""
+    """Listens on a free loopback port. By default it is a leader that accepts any client token."""
 
     def __init__(self, **options: Any) -> None:
         self.address = ""
         self.listens_on = ("127.0.0.1", 0)
-        self.extended = True
-        """False models a legacy (0.3.0) server, whose banner has no `+x`."""
-        self.scheduling = True
-        self.readers = True
-        self.inspection = True
-        self.exact_waits = False
-        self.queue_full = False
         self.in_outage = False
         """The banner says that the node has known no leader for seconds."""
         self.round_trip_s = 0.0
@@ -355,7 +339,7 @@ class Server:
     async def opened(self, count: int = 1) -> list[Session]:
         """Wait until `count` sessions are open at both ends. A hello proves that the client read the first line."""
         await self.until(
-            lambda: sum(bool(each.hello) or not self.extended for each in self.open_sessions) >= count,
+            lambda: sum(bool(each.hello) for each in self.open_sessions) >= count,
             f"{count} open sessions",
         )
         return self.open_sessions

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 import struct
 from typing import NamedTuple
 
@@ -15,7 +16,7 @@ AT_ONCE = (1 << 64) - 1
 KEEP_ALIVE = b"\n"
 ACQUIRE = "QW"
 """The opcodes with which a library may ask for a plain lock."""
-ID_HEADERS = {"R": 9, "C": 9, "X": 11, "A": 13, "Q": 13, "W": 31, "I": 25}
+ID_HEADERS = {"R": 9, "C": 9, "X": 11, "Q": 13, "W": 31, "I": 25}
 """Bytes before the key, the opcode included."""
 
 
@@ -34,12 +35,14 @@ class Frame(NamedTuple):
     age_s: float = 0
     """How long the call behind a `W` has waited."""
     options: tuple[str, ...] | None = None
-    """The words after a `W`'s carriage return, or None if it has none."""
+    """The words after a `W`'s carriage return, except its exact wait. None if it has no carriage return."""
     version: int = 0
     token: int = 0
     """The holder that an `I` asks about."""
     first_us: int = 0
     """When the call behind a `W` began, on the client's clock."""
+    wait_ms: int = 0
+    """The exact wait of a `W`, if it states one."""
 
 
 def frames(buffer: bytearray) -> list[Frame]:
@@ -60,15 +63,19 @@ def frames(buffer: bytearray) -> list[Frame]:
 
 
 def _frame(opcode: str, raw: bytes, text: bytes) -> Frame:
-    if opcode in "AQ":
+    if opcode == "Q":
         wait, lease, owner = struct.unpack_from(">HHQ", raw, 1)
         return Frame(opcode, raw, text, owner, wait, lease)
     if opcode == "W":
         wait, lease, owner, limit, first_us, now_us = struct.unpack_from(">HHQHQQ", raw, 1)
         text, separator, words = text.partition(b"\r")
-        keys, options = tuple(text.split(b" ")), tuple(words.decode().split()) if separator else None
-        age_s = (now_us - first_us) / 1e6
-        return Frame(opcode, raw, keys[0], owner, wait, lease, keys, limit, age_s, options, first_us=first_us)
+        keys, age_s = tuple(text.split(b" ")), (now_us - first_us) / 1e6
+        exact = re.search(rb"(?:^| )w(\d+)", re.split(rb"(?:^| )n", words)[0])  # A note may contain anything.
+        options = tuple(words.replace(exact[0] if exact else b"", b"", 1).decode().split())
+        frame = Frame(
+            opcode, raw, keys[0], owner, wait, lease, keys, limit, age_s, options if separator else None
+        )
+        return frame._replace(first_us=first_us, wait_ms=int(exact[1]) if exact else 0)
     if opcode == "I":
         ident, version, token = struct.unpack_from(">QQQ", raw, 1)
         return Frame(opcode, raw, text, ident, version=version, token=token)
@@ -80,9 +87,9 @@ def _frame(opcode: str, raw: bytes, text: bytes) -> Frame:
     return Frame(opcode, raw, text if opcode == "H" else b"")
 
 
-def acquire(opcode: str, wait: int, lease: int, owner: int, key: bytes) -> bytes:
-    """`A` or `Q`."""
-    return opcode.encode() + struct.pack(">HHQ", wait, lease, owner) + key + b"\n"
+def acquire(wait: int, lease: int, owner: int, key: bytes) -> bytes:
+    """`Q` of a client."""
+    return b"Q" + struct.pack(">HHQ", wait, lease, owner) + key + b"\n"
 
 
 def numbered(opcode: str, number: int, key: bytes) -> bytes:

@@ -129,18 +129,6 @@ async def a_timeout_after_the_cancel_reply_is_ignored(ctx: Context) -> None:
     assert sent.session.open
 
 
-@scenario("client-library")
-async def dropping_an_acquire_closes_a_legacy_session(ctx: Context) -> None:
-    """A legacy server has no cancel frame."""
-    server = await ctx.server(extended=False)
-    broker = await ctx.ready_broker(server)
-    acquire = broker.acquire(wait=60)
-    sent = await server.next("A")
-    await acquire.drop()
-    await sent.session.wait_closed()
-    await server.expect_silence(0.3)
-
-
 @scenario("client-library", alone=True)
 async def a_hundred_dropped_acquires_are_all_cancelled(ctx: Context) -> None:
     server = await ctx.server()

@@ -10,12 +10,12 @@ from tests.conformance.library import Call
 from tests.conformance.scenarios.connections import DOUBT_S, serve
 from tests.conformance.scenarios.tls import tls_context
 from tests.conformance.scenarios.waiting import UNREACHABLE
-from tests.conformance.server import Request, Server
+from tests.conformance.server import Server
 from tests.conformance.wire import ACQUIRE
 
 SECTION = "the-holders-contract"
 CHECK_S = 0.5
-"""How long a leader check waits."""
+"""How long a call waits for the leader's verdict."""
 
 
 async def verdict(call: Acquire | Call) -> tuple[str, bool]:
@@ -95,22 +95,15 @@ async def busy_from_a_leader_without_a_majority_names_the_outage(ctx: Context) -
 # --- Bounded waits
 
 
-@scenario(SECTION)
-async def a_short_wait_for_a_held_key_ends_without_the_leaders_timeout(ctx: Context) -> None:
-    def hold(request: Request) -> None:
-        if request.frame.opcode == "I":
-            request.state(3, wire.holder(5), waiting=1)
-
-    server, broker = await leader_and_broker(ctx, scripts_inspections=True, answers=hold)
+@scenario("bounded-waits")
+async def a_wait_of_less_than_a_second_is_sent_in_milliseconds(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
     for start in (broker.lock, broker.acquire):
-        server.log.clear()
-        began = now()
-        assert await verdict(start("key", wait=0.1)) == ("timeout", False)
-        assert now() - began > 0.095
-        await server.until(lambda: any(each.frame.opcode == "C" for each in server.log), "a cancel")
-        sent, cancel = (each for each in server.log if each.frame.opcode != "I")
-        assert (sent.frame.wait, cancel.frame.number) == (1, sent.frame.number)
-        cancel.answer("R")
+        call = start("key", wait=0.4)
+        sent = await server.next("W")
+        assert (sent.frame.wait, 0 < sent.frame.wait_ms <= 400) == (1, True)
+        sent.answer("T")
+        assert await verdict(call) == ("timeout", False)
 
 
 @scenario(SECTION)
@@ -121,7 +114,7 @@ async def a_wait_ends_on_time_on_a_silent_network(ctx: Context) -> None:
         lock = broker.lock("key", wait=wait)
         sent = await server.next(ACQUIRE)
         assert await verdict(lock) == ("timeout", True)
-        # Waiting for the reply would take 6 s, and waiting for the cancel 3 s more than the check.
+        # Waiting for the reply would take 6 s, and waiting for the cancel 3 s more than this.
         assert wait + CHECK_S - 0.01 < now() - began < wait + 3.4
         while (cancel := await server.next("IC")).frame.opcode != "C":
             pass
@@ -129,24 +122,23 @@ async def a_wait_ends_on_time_on_a_silent_network(ctx: Context) -> None:
         cancel.answer("N")
 
 
-@scenario(SECTION)
-async def a_grant_that_comes_before_the_leader_check_ends_is_used(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
+@scenario("bounded-waits")
+async def a_grant_that_comes_just_after_the_wait_is_used(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
     lock = broker.lock("key", wait=0.1)
-    sent, check = await server.next(ACQUIRE), await server.next("I")
-    assert check.session is sent.session
+    sent = await server.next(ACQUIRE)
+    await asyncio.sleep(sent.at + 0.12 - now())
     sent.grant(7)
-    check.state(1, wire.holder(7))
     assert (await lock.ticket()).token == 7
     await server.expect_silence(0.7)
 
 
 @scenario(SECTION)
-async def a_grant_that_comes_after_the_wait_is_released(ctx: Context) -> None:
+async def a_grant_that_comes_after_the_timeout_is_released(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx)
     lock = broker.lock("key", wait=0.1)
     sent = await server.next(ACQUIRE)
-    assert await verdict(lock) == ("timeout", False)
+    assert await verdict(lock) == ("timeout", True)
     cancel = await server.next("C")
     sent.grant(7)
     release = await server.next("R")

@@ -245,14 +245,3 @@ async def a_ticket_that_was_released_is_not_extended(ctx: Context) -> None:
     await release.answer()
     assert (await ticket.begin("extend", lease_ms=None).failure()).kind == "invalid_input"
     await server.expect_silence(0.3)
-
-
-@scenario("client-wire-protocol")
-async def a_legacy_server_gets_no_extension(ctx: Context) -> None:
-    server = await ctx.server(extended=False)
-    broker = await ctx.ready_broker(server)
-    acquire = broker.acquire(lease=30)
-    (await server.next("A")).grant(5)
-    ticket = await acquire.ticket()
-    assert (await ticket.begin("extend", lease_ms=None).failure()).kind == "io"
-    assert not server.unread

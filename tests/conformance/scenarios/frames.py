@@ -29,20 +29,9 @@ async def an_acquire_is_a_q_frame(ctx: Context) -> None:
     for key in ("k", "event:7/seat:12", "좌석:A-12", "tab\tnul\0end", "x" * 128, "é" * 64):
         acquire = broker.acquire(key, wait=255, lease=250)
         frame = (await server.next("Q")).frame
-        assert frame.raw == wire.acquire("Q", 255, 250, frame.number, key.encode())
+        assert frame.raw == wire.acquire(255, 250, frame.number, key.encode())
         server.log[-1].answer("T")
         assert await acquire.kind() == "timeout"
-
-
-@scenario("client-wire-protocol")
-async def an_acquire_to_a_legacy_server_is_an_a_frame(ctx: Context) -> None:
-    server = await ctx.server(extended=False)
-    broker = await ctx.ready_broker(server)
-    acquire = broker.acquire("좌석", wait=0, lease=1)
-    request = await server.next("A")
-    assert request.frame.raw == wire.acquire("A", 0, 1, request.frame.number, "좌석".encode())
-    request.answer("B")
-    assert await acquire.kind() == "busy"
 
 
 @scenario("fields", alone=True)

@@ -69,7 +69,7 @@ async def a_banner_of_another_protocol_is_refused(ctx: Context) -> None:
 
 @scenario("client-wire-protocol")
 async def a_nonce_of_fewer_than_sixteen_characters_is_refused(ctx: Context) -> None:
-    server = await ctx.server(banner=b"TICKETING/1+x+w+r+i+d=%s 0123456789abcde\n" % DOMAIN.encode())
+    server = await ctx.server(banner=b"TICKETING/1+x+w+r+i+m+f+d=%s 0123456789abcde\n" % DOMAIN.encode())
     broker = await ctx.broker(server)
     assert await broker.acquire().kind() == "protocol"
     assert not any(session.received for session in server.sessions)
@@ -218,31 +218,6 @@ async def the_hello_carries_the_program_name_in_64_bytes(ctx: Context) -> None:
     assert session.hello[1:-1].decode()
 
 
-@scenario("client-wire-protocol")
-async def a_legacy_server_gets_only_legacy_frames(ctx: Context) -> None:
-    server = await ctx.server(extended=False)
-    broker = await ctx.ready_broker(server)
-    acquire = broker.acquire()
-    request = await server.next("A")
-    request.grant(5)
-    ticket = await acquire.ticket()
-    assert ticket.domain is None
-    release = ticket.begin("release")
-    (await server.next("R")).answer("R")
-    assert await release.answer() == {"released": True}
-    for session in server.sessions:
-        assert not session.hello
-
-
-@scenario("client-library")
-async def a_server_before_0_2_0_is_refused_by_name(ctx: Context) -> None:
-    for lacks in ("extended", "scheduling", "readers", "inspection"):
-        server = await ctx.server(**{lacks: False})
-        error = await (await ctx.broker(server)).acquire().failure()
-        assert (error.kind, "0.2.0" in error.message) == ("unsupported", True), error
-        assert not server.log
-
-
 @contextlib.asynccontextmanager
 async def frozen_before_the_first_line(
     server: Server, driver: Driver, seconds: float, *, cut: bool = True
@@ -343,7 +318,7 @@ async def a_wait_for_readiness_fails_if_the_search_finds_no_proof(ctx: Context) 
 @scenario("bounded-waits", alone=True)
 async def a_stall_in_the_handshake_does_not_count_as_the_round_trip(ctx: Context) -> None:
     stall_s = 2.5
-    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True, exact_waits=True)
+    driver, server = await ctx.own_driver(), await ctx.server(holds_first_line=True)
     broker = await ctx.broker(server, driver=driver)
     await broker.ready(0)
     async with frozen_before_the_first_line(server, driver, stall_s):

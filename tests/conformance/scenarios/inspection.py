@@ -85,7 +85,8 @@ async def a_note_is_the_last_option_and_is_checked_before_sending(ctx: Context) 
         assert await broker.lock("key", note=note).kind() == "invalid_input"
     assert not server.log
     broker.lock("pool", limit=2, allow_other_limits=True, note="10.0.3.7 é")
-    assert (await server.next("W")).frame.raw.endswith("pool\ro n10.0.3.7 é\n".encode())
+    frame = (await server.next("W")).frame
+    assert (frame.options[0], frame.raw.endswith(" n10.0.3.7 é\n".encode())) == ("o", True)
 
 
 @scenario("client-library")
@@ -139,13 +140,3 @@ async def a_timeout_names_the_holder_or_the_blocking_key_but_does_not_wait_for_t
     assert await names("job host 7", "free", "held")
     assert await names("other", "reserved")
     assert await broker.lock("silent", wait=0).kind() == "timeout"
-
-
-@scenario("client-library")
-async def an_older_server_is_not_inspected(ctx: Context) -> None:
-    server = await ctx.server(inspection=False)
-    broker = await ctx.ready_broker(server)
-    assert (await broker.begin("inspect", key="key").failure()).kind == "unsupported"
-    assert await broker.adopt("key", 5).kind() == "unsupported"
-    assert await broker.lock("key", note="text").kind() == "unsupported"
-    assert not server.log

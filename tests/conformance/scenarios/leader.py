@@ -199,18 +199,6 @@ async def every_error_reply_closes_the_session(ctx: Context) -> None:
 
 
 @scenario("client-library")
-async def a_late_auth_failed_is_auth(ctx: Context) -> None:
-    server = await ctx.server(extended=False)
-    broker = await ctx.ready_broker(server)
-    acquire = broker.acquire()
-    sent = await server.next("A")
-    server.tokens = ("other",)
-    sent.session.send(wire.text("E", "auth_failed"))
-    assert await acquire.kind() == "auth"
-    await sent.session.wait_closed()
-
-
-@scenario("client-library")
 async def an_unconfigured_remote_leader_is_not_dialled_without_tls(ctx: Context) -> None:
     other = await ctx.server()
     server = await ctx.server(leader=other.remote_address)

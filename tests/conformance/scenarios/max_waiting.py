@@ -7,7 +7,7 @@ import re
 
 from tests.conformance.context import Acquire, Context, scenario
 from tests.conformance.scenarios.contract import leader_and_broker, verdict
-from tests.conformance.scenarios.overload import CURRENT, frames_of, keep_waiting, time_out
+from tests.conformance.scenarios.overload import frames_of, keep_waiting, time_out
 from tests.conformance.wire import ACQUIRE
 
 SECTION = "overload"
@@ -23,7 +23,7 @@ async def refused(call: Acquire, *, unavailable: bool = False) -> str:
 
 @scenario(SECTION)
 async def a_call_beyond_its_limit_fails_and_sends_nothing(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     kinds = {"lock": {}, "semaphore": {"limit": 5}, "reader": {"shared": True}}
     for key, options in kinds.items():
         for _ in range(2):
@@ -37,7 +37,7 @@ async def a_call_beyond_its_limit_fails_and_sends_nothing(ctx: Context) -> None:
 
 @scenario(SECTION)
 async def only_limited_calls_count_and_each_has_its_own_limit(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     for options in ({}, {"max_waiting": 1}, {}, {"max_waiting": 2}):
         broker.lock("key", **options)
         await server.next(ACQUIRE)
@@ -48,7 +48,7 @@ async def only_limited_calls_count_and_each_has_its_own_limit(ctx: Context) -> N
 
 @scenario(SECTION)
 async def a_call_counts_until_its_grant_failure_or_cancellation(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, exact_waits=True, queue_full=True)
+    server, broker = await leader_and_broker(ctx)
     for ending in ("grant", "T", "B", "F", "D", "drop", "grant"):
         call = broker.lock("key", max_waiting=1)
         request = await server.next(ACQUIRE)
@@ -66,7 +66,7 @@ async def a_call_counts_until_its_grant_failure_or_cancellation(ctx: Context) ->
 
 @scenario(SECTION)
 async def a_key_set_counts_on_each_key_and_a_refused_one_on_none(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     both = broker.lock("first", "second", "first", max_waiting=1)
     request = await server.next(ACQUIRE)
     for keys in (["first"], ["second"], ["other", "second"]):
@@ -82,7 +82,7 @@ async def a_key_set_counts_on_each_key_and_a_refused_one_on_none(ctx: Context) -
 
 @scenario(SECTION)
 async def a_call_counts_once_through_a_leader_change(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     broker.lock("key", max_waiting=2)
     (await server.next(ACQUIRE)).answer("V")
     # The same node wins again. News from another session could pass the reply, and the call would then cancel first.
@@ -95,7 +95,7 @@ async def a_call_counts_once_through_a_leader_change(ctx: Context) -> None:
 
 @scenario(SECTION)
 async def a_refusal_during_an_outage_is_marked_as_one(ctx: Context) -> None:
-    server = await ctx.server(**CURRENT, refuses_connections=True, answers=time_out)
+    server = await ctx.server(scripts_inspections=True, refuses_connections=True, answers=time_out)
     broker = await ctx.broker(server)
     first = broker.lock("free", max_waiting=1)
     assert await verdict(broker.lock("other", wait=0)) == ("not_connected", True)
@@ -107,7 +107,7 @@ async def a_refusal_during_an_outage_is_marked_as_one(ctx: Context) -> None:
 
 @scenario(SECTION)
 async def a_refusal_is_an_outage_from_an_unanswered_call_until_the_leader_speaks(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT, keeps_alive=False)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True, keeps_alive=False)
     broker.lock("key", max_waiting=1)
     await server.next(ACQUIRE)
     assert await verdict(broker.lock("other", wait=0.1, max_waiting=1)) == ("timeout", True)
@@ -120,7 +120,7 @@ async def a_refusal_is_an_outage_from_an_unanswered_call_until_the_leader_speaks
 @scenario(SECTION)
 async def a_refusal_is_an_outage_once_any_other_call_has_reported_one(ctx: Context) -> None:
     async def after(failing: str) -> None:
-        server, broker = await leader_and_broker(ctx, **CURRENT, keeps_alive=False)
+        server, broker = await leader_and_broker(ctx, scripts_inspections=True, keeps_alive=False)
         ticket = await ctx.held(server, broker, key="held")
         broker.lock("key", max_waiting=1)
         await server.next(ACQUIRE)

@@ -6,7 +6,7 @@ import asyncio
 
 from tests.conformance.context import Acquire, Broker, Context, scenario
 from tests.conformance.scenarios.contract import leader_and_broker
-from tests.conformance.scenarios.overload import CURRENT, catch_up, frames_of, keep_waiting, nearby_leader
+from tests.conformance.scenarios.overload import catch_up, frames_of, keep_waiting, nearby_leader
 from tests.conformance.scenarios.unconfirmed import held
 from tests.conformance.server import Request, Server
 from tests.support.waiting import until_async
@@ -33,7 +33,7 @@ async def expect_in_order(server: Server, count: int) -> None:
 
 @scenario(SECTION, alone=True)
 async def calls_keep_their_order_before_during_and_after_the_handshake(ctx: Context) -> None:
-    server = await ctx.server(**CURRENT, holds_first_line=True, answers=keep_waiting)
+    server = await ctx.server(scripts_inspections=True, holds_first_line=True, answers=keep_waiting)
     broker = await ctx.broker(server)
     start(broker, range(100))
     await broker.begin("wait_ready", timeout_ms=1).answer()

@@ -15,7 +15,6 @@ from tests.conformance.server import Request, Server
 from tests.conformance.wire import ACQUIRE
 
 SECTION = "overload"
-CURRENT = {"exact_waits": True, "queue_full": True, "scripts_inspections": True}
 WINDOW = 1024
 """The most unread acquires for each 10 ms of the round trip."""
 
@@ -52,7 +51,7 @@ async def nearby_leader(ctx: Context) -> tuple[Server, Broker, int]:
     """Also return the largest window that the handshake allows. A busy machine makes a leader look distant."""
     driver, found = await ctx.own_driver(), []
     for _ in range(10):
-        server = await ctx.server(**CURRENT)
+        server = await ctx.server(scripts_inspections=True)
         broker = await ctx.ready_broker(server, driver=driver)
         handshake_s = max(each.hello_at - each.connected_at for each in server.sessions)
         found.append((server, broker, WINDOW * math.ceil(handshake_s / 0.01)))
@@ -66,7 +65,7 @@ async def nearby_leader(ctx: Context) -> tuple[Server, Broker, int]:
 
 @scenario(SECTION)
 async def a_full_queue_is_a_timeout_and_costs_one_request(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     for start in (broker.lock, broker.acquire):
         call = start("seat", wait=30)
         request = await server.next(ACQUIRE)
@@ -82,7 +81,7 @@ async def a_full_queue_is_a_timeout_and_costs_one_request(ctx: Context) -> None:
 
 @scenario(SECTION, alone=True)
 async def a_stalled_key_makes_the_library_refuse_nobody(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     first = broker.lock("prices", shared=True, wait=6)
     request = await server.next(ACQUIRE)
     await asyncio.sleep(3.1)
@@ -102,10 +101,10 @@ async def a_stalled_key_makes_the_library_refuse_nobody(ctx: Context) -> None:
 
 @scenario(SECTION)
 async def the_leader_ends_an_exact_wait_without_a_check_or_a_cancel(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, exact_waits=True, scripts_inspections=True)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     began, lock = now(), broker.lock("key", wait=1.5)
     sent = await server.next(ACQUIRE)
-    (wait_ms,) = (int(option.removeprefix("w")) for option in sent.frame.options)
+    wait_ms = sent.frame.wait_ms
     assert 1500 - (sent.at - began) * 1000 <= wait_ms <= 1500
     assert sent.frame.wait == -(-wait_ms // 1000)
     # Nothing answers, so the first thing that the client sends is its cancel, after the leader's time is up.
@@ -117,7 +116,7 @@ async def the_leader_ends_an_exact_wait_without_a_check_or_a_cancel(ctx: Context
 
 @scenario(SECTION)
 async def timeouts_share_their_inspections(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     locks = [broker.lock("key", wait=30.5) for _ in range(100)]
     requests = [await server.next(ACQUIRE) for _ in locks]
     began = now()
@@ -131,7 +130,7 @@ async def timeouts_share_their_inspections(ctx: Context) -> None:
 
 @scenario(SECTION)
 async def a_timeout_never_names_a_holder_from_before_its_call(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     for number in range(8):
         lock = broker.lock("key", wait=0)
         (await server.next(ACQUIRE)).answer("T")
@@ -141,7 +140,7 @@ async def a_timeout_never_names_a_holder_from_before_its_call(ctx: Context) -> N
 
 @scenario(SECTION)
 async def timeouts_of_different_keys_each_get_an_inspection(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     locks = [broker.lock(f"shard/{number}", wait=30) for number in range(100)]
     for request in [await server.next(ACQUIRE) for _ in locks]:
         request.answer("T")
@@ -151,7 +150,7 @@ async def timeouts_of_different_keys_each_get_an_inspection(ctx: Context) -> Non
 
 @scenario("bounded-waits")
 async def a_distant_leaders_timeout_is_no_outage(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT, round_trip_s=0.7)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True, round_trip_s=0.7)
     lock = broker.lock("key", wait=1)
     request = await server.next(ACQUIRE)
     await asyncio.sleep(request.at + 0.9 - now())
@@ -162,8 +161,8 @@ async def a_distant_leaders_timeout_is_no_outage(ctx: Context) -> None:
 
 @scenario("bounded-waits")
 async def a_wait_that_ends_during_a_planned_leader_change_is_no_outage(ctx: Context) -> None:
-    old = await ctx.server(**CURRENT)
-    successor = await ctx.server(**CURRENT, leader=old.address, answers=time_out)
+    old = await ctx.server(scripts_inspections=True)
+    successor = await ctx.server(scripts_inspections=True, leader=old.address, answers=time_out)
     broker = await ctx.ready_broker(old, successor)
     calls = (broker.lock("key", wait=1), broker.acquire("key", wait=1))
     requests = [await old.next(ACQUIRE) for _ in calls]
@@ -178,7 +177,7 @@ async def a_wait_that_ends_during_a_planned_leader_change_is_no_outage(ctx: Cont
 
 @scenario("bounded-waits")
 async def a_waiter_that_is_sent_back_at_its_deadline_times_out(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True)
     lock = broker.lock("key", wait=0.3)
     request = await server.next(ACQUIRE)
     await asyncio.sleep(request.at + 0.31 - now())
@@ -190,14 +189,14 @@ async def a_waiter_that_is_sent_back_at_its_deadline_times_out(ctx: Context) -> 
 
 @scenario("bounded-waits")
 async def an_unanswered_request_is_never_busy(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, **CURRENT, answers=keep_waiting)
+    server, broker = await leader_and_broker(ctx, scripts_inspections=True, answers=keep_waiting)
     ticket = await broker.lock("free").ticket()
     lock, acquire = broker.lock("key", wait=1), broker.acquire("key", wait=1)
     for _ in range(20):  # The leader serves others while the two replies become overdue.
         assert await ticket.extended()
         await asyncio.sleep(0.1)
     assert await lock.kind() == "timeout"
-    assert await acquire.kind() == ("indeterminate" if ctx.library.first_release else "timeout")
+    assert await acquire.kind() == ("indeterminate" if ctx.library.has_acquire else "timeout")
     await server.until(lambda: frames_of(server)["C"] >= 2, "both cancels")
 
 
@@ -237,7 +236,7 @@ async def a_burst_delays_other_acquires_but_fails_none_and_lets_upkeep_pass(ctx:
 
 @scenario(SECTION, alone=True)
 async def the_window_grows_with_the_round_trip(ctx: Context) -> None:
-    server = await ctx.server(**CURRENT, round_trip_s=0.15)
+    server = await ctx.server(scripts_inspections=True, round_trip_s=0.15)
     broker = await ctx.ready_broker(server, driver=await ctx.own_driver())
     locks = [broker.lock("key", wait=200) for _ in range(WINDOW + 200)]
     await server.until(lambda: frames_of(server)["W"] == len(locks), "the whole burst, before any reply")
@@ -247,7 +246,7 @@ async def the_window_grows_with_the_round_trip(ctx: Context) -> None:
 
 @scenario(SECTION)
 async def a_reply_from_before_a_freeze_does_not_make_a_dead_connection_look_busy(ctx: Context) -> None:
-    driver, server = await ctx.own_driver(), await ctx.server(exact_waits=True, scripts_inspections=True)
+    driver, server = await ctx.own_driver(), await ctx.server(scripts_inspections=True)
     broker = await ctx.ready_broker(server, driver=driver)
     served = broker.lock("served", wait=200, lease=120)
     request = await server.next(ACQUIRE)

@@ -8,8 +8,8 @@ from tests.conformance.context import Context, scenario
 SHARED = 65_535
 
 
-async def leader_and_broker(ctx: Context, *, readers: bool = True):
-    server = await ctx.server(readers=readers)
+async def leader_and_broker(ctx: Context):
+    server = await ctx.server()
     return server, await ctx.ready_broker(server)
 
 
@@ -73,16 +73,3 @@ async def a_reader_that_asks_to_write_is_told_why_it_times_out(ctx: Context) -> 
     (await server.next("W")).answer("T")
     error = await writer.failure()
     assert (error.kind, "already holds" in error.message) == ("timeout", True), error
-
-
-@scenario("client-library")
-async def an_older_server_gets_no_options(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, readers=False)
-    assert await broker.lock("page", shared=True).kind() == "unsupported"
-    assert await broker.lock("pool", limit=2, allow_other_limits=True).kind() == "unsupported"
-    assert not server.log
-    lock = broker.lock("order")
-    (await server.next("W")).grant(5)
-    broker.lock("stock", inside=(await lock.ticket()).number)
-    await server.next("W")
-    assert [request.frame.options for request in server.log] == [None, None]

@@ -133,7 +133,7 @@ async def a_session_silent_for_ten_seconds_is_lost(ctx: Context) -> None:
     # The server's last byte was its first line.
     assert 9.8 < await sent.session.wait_closed() - sent.session.connected_at < 26
     assert (await server.next("C")).frame.number == sent.frame.number
-    if ctx.library.first_release:
+    if ctx.library.has_acquire:
         assert await acquire.kind() == "indeterminate"
 
 

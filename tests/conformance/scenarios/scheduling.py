@@ -62,7 +62,7 @@ async def an_acquire_repeated_after_not_leading_carries_its_age(ctx: Context) ->
     server.name_leader(server.address)
     repeat = await server.next("W")
     assert_keeps_position(first, repeat, began)
-    if ctx.library.first_release:  # The repeat is a `W`, but the call still reports its loss.
+    if ctx.library.has_acquire:  # The repeat is a `W`, but the call still reports its loss.
         repeat.session.end()
         assert await acquire.kind() == "indeterminate"
 
@@ -189,17 +189,6 @@ async def conflict_and_unsupported_are_not_retried(ctx: Context) -> None:
         (await server.next("W")).answer(opcode)
         assert await lock.kind() == kind
     assert len(server.log) == len(server.sessions) == 2
-
-
-@scenario("client-library")
-async def an_older_server_gets_plain_locks_only(ctx: Context) -> None:
-    server = await ctx.server(scheduling=False)
-    broker = await ctx.ready_broker(server)
-    assert await broker.lock("a", "b").kind() == "unsupported"
-    assert await broker.lock("pool", limit=1).kind() == "unsupported"
-    lock = broker.lock("key")
-    (await server.next("Q")).grant(5)
-    assert (await lock.ticket()).keys == ["key"]
 
 
 @scenario("fields")

@@ -31,7 +31,7 @@ def sell(tmp_path_factory):
 
 
 async def test_a_refusal_waits_for_the_contexts_deadline(sell, tmp_path):
-    server = Server(exact_waits=True, queue_full=True, answers=lambda request: request.answer("F"))
+    server = Server(answers=lambda request: request.answer("F"))
     await server.start()
     try:
         (tmp_path / "client.toml").write_text(f'addrs = ["{server.address}"]\n')

@@ -262,7 +262,7 @@ class ServiceChecks:
         def refuse(request):
             request.answer("F" if request.frame.key == b"seat/7" else "B")
 
-        server = Server(answers=refuse, exact_waits=True, queue_full=True)
+        server = Server(answers=refuse)
         await server.start()
         try:
             (tmp_path / "client.toml").write_text(f'addrs = ["{server.address}"]\n')
