@@ -134,7 +134,9 @@ def answers(store, seed, count):
     return json.loads(json.dumps(found))
 
 
-def run(folder, seed, busy, first, end, count):
+def run(folder, seed, busy, first, end, count, turn_s=None):
+    if turn_s is not None:
+        store_module.TURN_S = turn_s
     with closing(store_module.HistoryStore(Path(folder), HistorySettings())) as store:
         record(store, seed, busy, first, end)
         return answers(store, seed, count)

@@ -11,7 +11,7 @@ from ticketing.node.admin.recorder import HELD, RELEASED
 from ticketing.raft.types import MIB
 from ticketing.server.history import block_table
 from ticketing.server.history.blocks import PARTS, SPAN_TOKENS
-from ticketing.server.history.store import DAMAGED_FILE
+from ticketing.server.history.files import DAMAGED_FILE
 
 
 def stored_blocks(store):

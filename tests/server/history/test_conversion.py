@@ -11,6 +11,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple, get_type_hints
@@ -20,13 +21,17 @@ import pytest
 from tests.server.history import random_history, sale
 from tests.server.history.grants import set_free
 from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
+from tests.support.cluster import checkout
+from tests.support.releases import LAST_RELEASE
 from tests.support.sampling import sample
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import RELEASED, GrantRow
 from ticketing.raft.types import MIB
 from ticketing.server.history import store as store_module
 from ticketing.server.history.connection import Connection
-from ticketing.server.history.store import DAMAGED_FILE, FOLDER, OLD_FILE, HistoryStore
+from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER, OLD_FILE
+from ticketing.server.history.format1 import migration
+from ticketing.server.history.store import HistoryStore
 from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.settings import HistorySettings
 
@@ -50,7 +55,7 @@ def run_in(program, module, argument):
 def old_version(previous):
     """Let the older version record some seconds in a folder, and return its answers."""
 
-    def run(folder, first=0, end=SECONDS, seed=SEED, busy=CALM, count=0):
+    def run(folder, first=0, end=SECONDS, seed=SEED, busy=CALM, count=0, program=previous, turn_s=None):
         folder.mkdir(exist_ok=True)
         arguments = {
             "folder": str(folder),
@@ -59,15 +64,16 @@ def old_version(previous):
             "first": first,
             "end": end,
             "count": count,
+            "turn_s": turn_s,
         }
-        return json.loads(run_in(previous, random_history, json.dumps(arguments)))
+        return json.loads(run_in(program, random_history, json.dumps(arguments)))
 
     return run
 
 
 @pytest.fixture
 def one_span_a_write(monkeypatch):
-    monkeypatch.setattr(store_module, "TURN_S", 0)
+    monkeypatch.setattr(migration, "TURN_S", 0)
 
 
 def opened(folder, **settings):
@@ -114,7 +120,7 @@ def in_child(work):
 
 @pytest.fixture(params=["roomy", "tight"])
 def disk(request, monkeypatch):
-    """On a tight disk, the conversion also deletes rows from the old file, and then the file."""
+    """On a tight disk, the conversion also deletes rows from the old file."""
     if request.param == "tight":
         set_free(monkeypatch, TIGHT)
         monkeypatch.setattr(store_module, "SIZE_MIN", 100_000)
@@ -139,7 +145,7 @@ def test_written_and_converted_files_give_the_old_versions_answers(old_version, 
 def test_compiled_build_converts(old_version, tmp_path, monkeypatch):
     # mypyc replaces the annotation of an optional field by `type`.
     fields = [(name, hint if type(hint) is type else type) for name, hint in get_type_hints(GrantRow).items()]
-    monkeypatch.setattr("ticketing.server.history.old_file.GrantRow", NamedTuple("GrantRow", fields))
+    monkeypatch.setattr("ticketing.server.history.format1.old_file.GrantRow", NamedTuple("GrantRow", fields))
     expected = old_version(tmp_path)
     assert converted(tmp_path) == expected
 
@@ -221,11 +227,11 @@ def test_many_events_take_few_statements(old_version, store, tmp_path, monkeypat
     store.close()
     with closing(sqlite3.connect(store.path)) as db:
         assert [json.loads(each) for (each,) in db.execute("SELECT event FROM events ORDER BY id")] == events
-    assert len(steps) < 100
+    assert len(steps) < 120
 
 
-@pytest.mark.usefixtures("one_span_a_write")
-def test_kill_at_each_step_loses_nothing(old_version, tmp_path, disk, monkeypatch):
+@pytest.mark.usefixtures("one_span_a_write", "disk")
+def test_kill_at_each_step_loses_nothing(old_version, tmp_path, monkeypatch):
     expected = old_version(tmp_path / "old")
 
     def convert_until(last_step):
@@ -241,7 +247,7 @@ def test_kill_at_each_step_loses_nothing(old_version, tmp_path, disk, monkeypatc
         assert converted(folder) == expected, step
         if code != -signal.SIGKILL:
             break
-    assert (code, step > 10 * SPANS, (folder / FOLDER / OLD_FILE).exists()) == (0, True, disk == "roomy")
+    assert (code, step > 10 * SPANS, (folder / FOLDER / OLD_FILE).exists()) == (0, True, False)
 
 
 @pytest.mark.usefixtures("one_span_a_write", "disk")
@@ -294,20 +300,39 @@ def test_full_disk_pauses_the_conversion(old_version, store, tmp_path, monkeypat
     assert exported(store) == whole
 
 
-@pytest.mark.usefixtures("one_span_a_write", "disk")
+@pytest.fixture
+def last_release(old_version):
+    """Like `old_version`. Each of its writes converts one span."""
+    return partial(old_version, program=checkout(LAST_RELEASE), turn_s=0)
+
+
 @pytest.mark.parametrize("writes", sample(range(1, SPANS + 1), [1, SPANS]))
-def test_rollback_names_what_it_lacks_and_a_second_upgrade_has_everything(old_version, tmp_path, writes):
+@pytest.mark.parametrize("grows", [False, True], ids=["as left", "old file has grown since"])
+def test_conversion_that_the_last_release_began_ends_whole(
+    old_version, last_release, tmp_path, writes, grows
+):
     (whole,) = old_version(tmp_path / "whole")
-    folder, upgrade = tmp_path / "mixed", 32
-    old_version(folder, end=upgrade)
-    with opened(folder) as store:
-        record(store, SEED, CALM, upgrade, upgrade + writes)
-    (rolled_back,) = old_version(folder, first=upgrade + writes)
-    assert rolled_back["export"]["grants"] != whole["export"]["grants"]
-    assert_names_what_it_lacks(rolled_back["export"], whole["export"])
+    folder, upgrade = tmp_path / "mixed", 32 if grows else SECONDS - writes
+    old_version(folder, end=upgrade - 1)
+    last_release(folder, first=upgrade - 1, end=upgrade + writes - grows)
+    if grows:
+        old_version(folder, first=upgrade + writes - 1)
+    assert (folder / FOLDER / OLD_FILE).exists()
     (again,) = converted(folder)
     assert (again["export"]["grants"], again["events"]) == (whole["export"]["grants"], whole["events"])
     assert all(gap in again["export"]["gaps"] for gap in whole["export"]["gaps"])
+    assert not (folder / FOLDER / OLD_FILE).exists()
+
+
+@pytest.mark.usefixtures("one_span_a_write", "disk")
+@pytest.mark.parametrize("writes", sample(range(1, SPANS + 1), [2, SPANS]))
+def test_rollback_to_the_last_release_has_everything(old_version, last_release, tmp_path, writes):
+    expected = old_version(tmp_path / "whole")
+    folder, upgrade = tmp_path / "mixed", 26
+    old_version(folder, end=upgrade)
+    with opened(folder) as store:
+        record(store, SEED, CALM, upgrade, upgrade + writes)
+    assert last_release(folder, first=upgrade + writes) == expected
 
 
 @pytest.mark.usefixtures("one_span_a_write")
@@ -368,21 +393,16 @@ def test_old_file_that_is_lost_halfway_leaves_a_lasting_gap(old_version, store, 
     assert path.with_name(DAMAGED_FILE).exists() == (loss == "damaged")
 
 
-def test_old_file_stays_until_its_oldest_row_passes_the_age_limit(old_version, store, tmp_path):
-    old_version(tmp_path)
-    path, max_age_ms = tmp_path / FOLDER / OLD_FILE, HistorySettings().max_age_ms
-    before = path.read_bytes()
-    convert(store, random_history.START_MS + max_age_ms - 1)
-    store.close()
-    assert path.read_bytes()[100:] == before[100:]  # Opening the file changes a counter in its header.
-    convert(store, random_history.START_MS + max_age_ms + 2_000)
-    assert (path.exists(), bool(exported(store)["grants"])) == (False, True)
+def test_old_file_is_deleted_once_it_is_converted(old_version, tmp_path):
+    expected = old_version(tmp_path)
+    assert converted(tmp_path) == expected
+    assert [each.name for each in (tmp_path / FOLDER).iterdir()] == [FILE]
 
 
 @pytest.mark.usefixtures("one_span_a_write")
 def test_conversion_frees_a_disk_that_is_too_full_for_recording(old_version, store, tmp_path, monkeypatch):
     whole = old_version(tmp_path)[0]["export"]
-    set_free(monkeypatch, store_module.CONVERSION_FREE_BYTES)
+    set_free(monkeypatch, migration.FREE_BYTES)
     for _ in range(SPANS + 1):
         store.write([], END_MS)
     assert (exported(store)["grants"], "MiB free" in store.fault) == (whole["grants"], True)
@@ -418,9 +438,10 @@ def test_age_limit_holds_while_the_old_file_cannot_be_read(old_version, store, t
     assert (exported(store)["grants"], (tmp_path / FOLDER / OLD_FILE).exists()) == ([], False)
 
 
+@pytest.mark.usefixtures("one_span_a_write")
 def test_erasing_deletes_both_files(old_version, store, tmp_path):
     old_version(tmp_path)
-    convert(store)
+    store.write([], END_MS)
     store.erase()
     assert list((tmp_path / FOLDER).iterdir()) == []
 

@@ -20,7 +20,8 @@ from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, rows_of, run
 from ticketing.raft.types import MIB
 from ticketing.reports.models import mentions
 from ticketing.server.history import worker
-from ticketing.server.history.store import DAMAGED_FILE, FILE, FOLDER, HistoryError, HistoryStore
+from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER
+from ticketing.server.history.store import HistoryError, HistoryStore
 from ticketing.server.settings import HistorySettings
 from ticketing.units import MS, SECOND
 

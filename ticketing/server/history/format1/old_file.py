@@ -1,4 +1,4 @@
-"""Read the history of versions 1.2 to 1.9, which has one row for each key of a grant."""
+"""Read a history of format 1, which has one row for each key of a grant."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _LAST_END = """SELECT last_ms FROM grants WHERE outcome = :outcome AND last_ms <
 
 
 class OldFile:
-    """An open `grants-1.sqlite3`. It stays valid for the versions that wrote it. Raises `OldFileError`."""
+    """An open `grants-1.sqlite3`. Raises `OldFileError`."""
 
     def __init__(self, path: Path) -> None:
         with _blaming_old_file():
@@ -44,7 +44,7 @@ class OldFile:
         self._last_ms = dict.fromkeys(OUTCOMES, TIME_LIMIT_MS)
         try:
             tables = {name for (name,) in self._rows(["name"], "sqlite_master")}
-            self._has_events = "events" in tables  # Version 1.2 has none.
+            self._has_events = "events" in tables  # The earliest files have none.
             if "progress" in tables and (
                 progress := self._rows(["position", "reached_ms", "since_ms"], "progress")
             ):
@@ -65,7 +65,7 @@ class OldFile:
 
     @property
     def identity(self) -> str:
-        """A text that changes when an older version records anything."""
+        """A text that differs after any recording. The new file stores it."""
         last_event = (
             self._rows(["id", "time_ms"], "events ORDER BY id DESC LIMIT 1") if self._has_events else []
         )
@@ -114,20 +114,12 @@ class OldFile:
         return max(held_ms, *self._last_ms.values())
 
     def delete_newest(self, lowest_token: int) -> None:
-        """Delete some of the grants from a fencing token on, and record a gap, which a rollback will report."""
-        if not self.since_ms:
-            return
+        """Delete some of the grants from a fencing token on."""
         query = f"SELECT token FROM grants ORDER BY token DESC LIMIT 1 OFFSET {DELETE_ROWS}"  # noqa: S608
-        values = {"token": max(lowest_token, self._value(query) or 0)}
-        with _blaming_old_file(), self._db as db:
-            period = "SELECT min(granted_ms), max(last_ms) FROM grants WHERE token >= :token"
-            from_ms, to_ms = db.execute(period, values).fetchone()
-            if from_ms is not None:
-                to_ms = max(to_ms, self.reached_ms)
-                db.execute("DELETE FROM gaps WHERE from_ms >= ? AND to_ms <= ?", (from_ms, to_ms))
-                db.execute("INSERT INTO gaps VALUES (?, ?, 'not_recorded')", (from_ms, to_ms))
-                db.execute("DELETE FROM grants WHERE token >= :token", values)
+        token = max(lowest_token, self._value(query) or 0)
         with _blaming_old_file():
+            with self._db as db:
+                db.execute("DELETE FROM grants WHERE token >= ?", (token,))
             self._db.flush()  # The file shrinks only when its write-ahead log is copied into it.
 
     def _rows(self, columns: list[str] | tuple[str, ...], source: str, **values: int) -> list[Any]:

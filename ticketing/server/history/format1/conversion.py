@@ -1,4 +1,4 @@
-"""Convert the history of versions 1.2 to 1.9 into blocks, newest grants first.
+"""Convert a history of format 1 into blocks, newest grants first.
 
 Invariant: every grant of the old file from `Progress.below` on is in the new one, because one transaction changes both.
 The old file loses a row only after the new file has been flushed to the disk.
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from ticketing.node.admin.recorder import Entry
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.history.database import HistoryDatabase
-from ticketing.server.history.old_file import OldFile
+from ticketing.server.history.format1.old_file import OldFile
 
 _EVENTS_AT = "events WHERE time_ms IN (SELECT value FROM json_each(:times))"
 
@@ -33,14 +33,12 @@ class Progress(NamedTuple):
 
 
 class Conversion:
-    """Continues where the previous process stopped, or begins again if an older version has run since."""
+    """Continues where the previous process stopped, or begins again if the old file has grown since."""
 
     def __init__(self, path: Path, database: HistoryDatabase) -> None:
         self._database = database
         self._file = OldFile(path)
         try:
-            self.oldest_ms = self._file.oldest_ms()
-            """The time of the old file's oldest grant or event."""
             stored = _stored_progress(database)
             if stored and stored.source == self._file.identity:
                 self._progress = stored
@@ -90,7 +88,7 @@ class Conversion:
     def _begin(self, previous: Progress | None) -> Progress:
         old, database = self._file, self._database
         if previous and previous.below and previous.to_ms:
-            # The older version may have deleted grants that were not converted yet. Only `since_ms` shows that,
+            # The old file may have lost grants that were not converted yet. Only `since_ms` shows that,
             # because events and rare outcomes outlive the other grants.
             from_ms = max(previous.from_ms, database.recorded_period()[0])
             kept_ms = old.since_ms or previous.to_ms
@@ -100,7 +98,7 @@ class Conversion:
             self._add_events(page)
         self._continue_period()
         progress = Progress(
-            old.identity, TOKEN_LIMIT, min(self.oldest_ms, old.since_ms), old.last_ms_below(TOKEN_LIMIT)
+            old.identity, TOKEN_LIMIT, min(old.oldest_ms(), old.since_ms), old.last_ms_below(TOKEN_LIMIT)
         )
         self._store([], progress)
         return progress
@@ -125,7 +123,7 @@ class Conversion:
         since_ms, reached_ms = database.recorded_period()
         if old.reached_ms <= reached_ms:
             return
-        if 0 < reached_ms < old.since_ms:  # After a rollback, the older version began a new file.
+        if 0 < reached_ms < old.since_ms:  # The old file began after the new one ended.
             database.add_gap(reached_ms, old.since_ms, "not_recorded")
         gaps = [
             (max(from_ms, reached_ms), to_ms, why) for from_ms, to_ms, why in old.gaps() if to_ms > reached_ms
