@@ -98,7 +98,7 @@ def _process(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Findin
             "limits", name, f"descriptors for {limit} client connections", hint
         )
     if refused := status.counters.get("legacy_refused"):
-        hint = "upgrade those clients; see UPGRADING.md#client-compatibility"
+        hint = "upgrade those clients; see docs/reference/clients.md"
         yield warned("versions", name, f"has refused {refused} legacy client sessions", hint, predicate=True)
     if (busy := process.loop_busy or 0) > BUSY_WARNING:
         yield warned("load", name, f"the event loop uses {busy:.0%} of a core")

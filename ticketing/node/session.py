@@ -55,7 +55,7 @@ class ClientSession(ManagerSession):
         self.unanswered_bytes = 0
         """The output since the client was last heard from."""
         self.legacy = False
-        """The session has sent the legacy `A` frame; see UPGRADING.md#client-compatibility."""
+        """The session has sent the legacy `A` frame; see docs/reference/clients.md."""
         self.unreachable = False
         """Set by the shell when a write sent nothing and no later one can. `session_ended` follows."""
         self.io: Any = None

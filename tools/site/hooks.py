@@ -35,10 +35,10 @@ _sources: dict[str, Path] = {}
 def on_config(config: MkDocsConfig) -> None:
     sections = {
         title: [{name: _site_path((DOCS / link).resolve())} for name, link in links.items()]
-        for title, links in pages.navigation((DOCS / "contents.md").read_text("utf-8")).items()
+        for title, links in pages.navigation((DOCS / "index.md").read_text("utf-8")).items()
     }
     sections["Reference"] += [{f"{reference.name} API": reference.first_page} for reference in _references()]
-    home = {"Home": ["index.md", "contents.md"]}
+    home = {"Home": "index.md"}
     config.nav = [home, *({title: links} for title, links in sections.items())]
     config.extra_javascript.append(SEARCH)
 
@@ -59,8 +59,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     _sources.clear()
     for file in files.documentation_pages():
         _sources[file.src_uri] = DOCS / file.src_uri
-        if file.src_uri in pages.POINTER_PAGES:
-            file.inclusion = InclusionLevel.NOT_IN_NAV
     unread = list(_sources.values())
     while unread:
         source = unread.pop()
@@ -90,7 +88,7 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     source = _sources.get(path)
     if source is None:
         return markdown
-    if source.suffix != ".md" or path in pages.POINTER_PAGES:
+    if source.suffix != ".md":
         page.meta["search"] = {"exclude": True}
     elif path in INCIDENT_PAGES:
         page.meta["search"] = {"boost": 2}

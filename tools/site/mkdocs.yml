@@ -1,4 +1,4 @@
-# `make site` builds the manual with this file. hooks.py takes the navigation from docs/contents.md.
+# `make site` builds the manual with this file. hooks.py takes the navigation from docs/index.md.
 site_name: ticketing
 site_description: A distributed lock service with a FIFO queue, leases and fencing tokens
 docs_dir: ../../docs

@@ -7,9 +7,6 @@ _FENCED = re.compile(r"(^```.*?^```)", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"(?<=\]\()(?!https?:)[^)\s#]+")
 _NESTED_ITEM = re.compile(r"^ {2,3}(?=(?:-|\d+\.) )", re.MULTILINE)
 
-POINTER_PAGES = ("operations/clocks.md", "operations/resize.md", "reference/clients.md")
-"""Released messages print these paths. Each page only links to its topic, so the menu and the search leave it out."""
-
 
 def links(text: str) -> list[str]:
     """Return the paths of a page's relative links, without their anchors."""

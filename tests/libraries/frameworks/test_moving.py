@@ -1,4 +1,4 @@
-"""The Python samples of the guides to moving. Each other language's package tests run its own sample."""
+"""The Python samples of the guide to moving. Each other language's package tests run its own sample."""
 
 import shutil
 
@@ -13,11 +13,9 @@ from ticketing import LockTimeout
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.parametrize(
-    ("page", "title"), [("moving.md", "From redis-py"), ("moving-from-zookeeper.md", "From kazoo")]
-)
-def test_a_sample_prints_what_the_page_says(apps, page, title):
-    (source,), (output,) = (examples(page, title, kind) for kind in ("python", "text"))
+@pytest.mark.parametrize("title", ["From redis-py", "From kazoo"])
+def test_a_sample_prints_what_the_page_says(apps, title):
+    (source,), (output,) = (examples("moving.md", title, kind) for kind in ("python", "text"))
     assert apps.python("-c", source) == output
 
 

@@ -308,7 +308,7 @@ def test_the_sample_for_redisson_prints_what_the_page_says(project, node, tmp_pa
 
 @pytest.mark.parametrize(("title", "stands_again"), [("From Curator", True), ("From Hazelcast", False)])
 def test_a_moved_leader_works_only_while_it_holds_the_key(project, node, tmp_path, title, stands_again):
-    (source,) = runbook.examples("moving-from-zookeeper.md", title, "java")
+    (source,) = runbook.examples("moving.md", title, "java")
     # A shorter lease brings the extension that finds the loss forward.
     (tmp_path / "Elected.java").write_text(source.replace("ofSeconds(40)", "ofSeconds(9)"))
     command = ["java", *java_options(project), tmp_path / "Elected.java"]

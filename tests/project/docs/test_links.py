@@ -72,14 +72,14 @@ def defines(file, dotted_name):
     return bool(found)
 
 
-def test_what_released_messages_and_alert_rules_print():
+def test_what_the_last_releases_messages_and_alert_rules_print():
     """test_incident_pages.py checks the alerts' anchors in runbooks.md."""
     printed = """
-        guides/testing.md  operations/clocks.md  operations/kubernetes.md  operations/resize.md
+        guides/testing.md  operations/kubernetes.md
         operations/quorum-loss.md#recover-with-a-majority  operations/quorum-loss.md#without-an-operator
         operations/replace-a-node.md#retire-a-host  operations/restart-and-upgrade.md  operations/runbooks.md
         operations/set-up.md  packages.md#choose-one-python-distribution  reference/clients.md
-        reference/configuration.md  reference/exit-codes.md
+        ../UPGRADING.md#client-compatibility  reference/configuration.md  reference/exit-codes.md
     """
     pointers = [pointer.partition("#") for pointer in printed.split()]
     assert [path for path, _, anchor in pointers if not exists(PROJECT / "docs" / path, anchor)] == []

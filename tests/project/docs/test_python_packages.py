@@ -225,7 +225,7 @@ def test_a_uv_project_with_both_distributions_follows_the_warning(tmp_path, node
 
     shell_in(shop, "uv add ../ticketing/clients/python; uv add --dev ../ticketing pytest")
     assert pytest_warns()
-    shell_in(shop, next(text for _, text in code_blocks("UPGRADING.md") if "uv remove" in text))
+    shell_in(shop, next(text for _, text in code_blocks("docs/packages.md") if "uv remove" in text))
     assert not pytest_warns()
     # The guide's commands for a new project ask for the same packages.
     locked = (shop / "uv.lock").read_text()

@@ -9,7 +9,6 @@ from tests.support.new_user import PROJECT, code_blocks
 from tools.site import api, console, pages
 
 DOCS = PROJECT / "docs"
-POINTERS = {DOCS / path for path in pages.POINTER_PAGES}
 USER_PAGES = [
     *MANUAL,
     PROJECT / "UPGRADING.md",
@@ -54,13 +53,12 @@ def linked_pages(page):
 
 
 def test_the_menu_has_every_page_once():
-    sections = pages.navigation((DOCS / "contents.md").read_text())
+    sections = pages.navigation((DOCS / "index.md").read_text())
     assert list(sections) == ["Start", "Use", "Run", "Repair", "Reference", "Design", "Benchmarks"]
     listed = [(DOCS / link).resolve() for links in sections.values() for link in links.values()]
     assert len(listed) == len(set(listed))
     engineering = {*PROJECT.glob("design/*.md"), *PROJECT.glob("benchmarks/tables/*.md")}
-    unlisted = {DOCS / "index.md", DOCS / "contents.md", *POINTERS}
-    assert {*USER_PAGES, *engineering} - set(listed) == unlisted
+    assert {*USER_PAGES, *engineering} - set(listed) == {DOCS / "index.md"}
 
 
 def test_the_index_gives_each_reader_one_link():
@@ -72,12 +70,12 @@ def test_links_lead_from_the_readme_to_every_page():
     reached = [PROJECT / "README.md"]
     for page in reached:
         reached += set(linked_pages(page)) - set(reached)
-    assert set(PAGES) - set(reached) == POINTERS
+    assert set(PAGES) - set(reached) == set()
 
 
 def test_a_users_page_does_not_link_into_the_design():
     found = set()
-    for page in set(USER_PAGES) - {DOCS / "index.md", DOCS / "contents.md"}:
+    for page in set(USER_PAGES) - {DOCS / "index.md"}:
         text = page.read_text()
         if page.name == "guarantees.md":
             text = text.partition("\n## How we know it is correct\n")[0]
