@@ -1,4 +1,14 @@
-"""Choose the locks of a listing. No search sorts or scans the table in one step, so locks can change during one."""
+"""Choose the locks of a listing, with one of four searches:
+
+| Search | Method | How it finds the rows |
+| --- | --- | --- |
+| By key, for one page | `_scanned_page` | Scans the table, and keeps the lowest keys |
+| By key, page after page | `_later_page` | Reuses the keys that `LaterPages` has kept from an earlier scan |
+| By age or by lease left | `by_time` | Reads the head of that order, and scans only if a filter leaves too few |
+| By queue length | `by_queue` | Asks the leader's lock manager |
+
+No search sorts or scans the table in one step, so locks can change during one.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +94,7 @@ class Selection:
 
 @dataclass(eq=False)
 class LockSearch:
-    """One search for each order of a listing."""
+    """The four searches. `by_key` chooses between the first two."""
 
     _local: LocalProcess
     _leadership: Leadership
@@ -93,7 +103,7 @@ class LockSearch:
     def by_key(self, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
         """Find the page that follows a key. The search starts over if a snapshot replaces the table."""
         # Most callers want only the first page, and a text filter cannot be recognized in the next request.
-        search = self._later_page if after and not (wanted.matches or wanted.grouped) else self._single_page
+        search = self._later_page if after and not (wanted.matches or wanted.grouped) else self._scanned_page
         while True:
             table = require_member(self._local).state.table
             with closing(search(table, wanted, after, limit)) as scan:
@@ -106,7 +116,7 @@ class LockSearch:
                         return page._replace(rows=[row for row in page.rows if wanted.has(*row)])
                     yield
 
-    def _single_page(self, table: LockTable, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
+    def _scanned_page(self, table: LockTable, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
         with closing(table.page(after, wanted.prefix, limit, _key_filter(table, wanted, after))) as page:
             while not page.step(SLICE):
                 yield
