@@ -107,7 +107,7 @@ async def test_denial_reveals_nothing_about_the_key(api, billing, key):
 
 
 @pytest.mark.process
-async def test_removed_token_stops_waiting_although_its_sessions_stay_open(api, cluster, start, key):
+async def test_removed_token_stops_waiting(api, cluster, start, key):
     caller = (await start(cluster, recheck_s=0.2)).using(add_token(cluster, key, "--prefix", key))
     grant = await caller.ok("acquire", key=key, lease=250)
     waiter = asyncio.create_task(caller.code("acquire", key=key, wait=255))
@@ -119,10 +119,10 @@ async def test_removed_token_stops_waiting_although_its_sessions_stay_open(api, 
 
 
 @pytest.mark.process
-async def test_disconnected_token_stops_without_a_recheck(cluster, start, key):
+async def test_removed_token_stops_without_a_recheck(cluster, start, key):
     gateway = await start(cluster, recheck_s=600, trusted_s=600)
     caller = gateway.using(add_token(cluster, key, "--prefix", key))
     grant = await caller.ok("acquire", key=key, lease=250)
-    await asyncio.to_thread(remove_token, cluster, key, "--disconnect")
+    await asyncio.to_thread(remove_token, cluster, key)
     await eventually(lambda: caller.code("release", **grant), "auth")
     await gateway.ok("release", **grant)

@@ -109,53 +109,38 @@ def test_deferred_and_leftover_requests_are_checked(cluster):
     assert list(machine.up.state.table.held) == [b"c/1"]
 
 
-def test_a_removed_token_keeps_its_scope_until_it_is_disconnected_in_slices(cluster):
+def test_the_sessions_of_a_removed_secret_close_in_slices_and_their_grants_stay(cluster):
     reload(cluster, full=("full", "old"), team=TEAM)
     team = [connect(cluster, "team") for _ in range(CLOSE_SLICE + 5)]
-    others = [connect(cluster, "full"), connect(cluster, "old")]
+    kept, old = connect(cluster, "full"), connect(cluster, "old")
     node = cluster.leader.up
-    reload(cluster)
-    assert reply_to(cluster, team[-1], b"a/1") + reply_to(cluster, team[-1], b"c/1") == "GD"
-    assert node.clients.access.sessions_by_name() == {"team": len(team), "": 2}
+    assert reply_to(cluster, team[-1], b"a/1") == "G"
 
-    assert node.clients.close_removed(lambda token, _: token != "old") == len(team)
-    assert node.clients.close_removed(lambda token, _: token != "old") == 0
+    reload(cluster)
+    reload(cluster)
     node.session_data(team[-1].session, acquire(b"a/2"))
     cluster.leader.end_iteration()
-    assert sum(client.session.ended for client in team) == CLOSE_SLICE
+    assert sum(client.session.ended for client in (*team, old)) == CLOSE_SLICE
     assert node.clients.sessions.term_manager.keys.states == {}, (
         "the last session is open but no longer served"
     )
     cluster.world.run(20 * MS)
     assert {client.replies[-1][4] for client in team} == {b"auth_failed"}
-    assert not any(client.closed for client in others)
-    assert node.clients.access.removed_sessions == 1
+    assert old.replies[-1][4] == b"shutting_down", "its client may have the other unnamed secret"
+    assert not kept.closed
+    assert node.clients.access.removed_sessions == 0
+    assert [node.take_removed_count(), node.take_removed_count()] == [len(team) + 1, 0]
     assert list(node.state.table.held) == [b"a/1"]
 
 
-def test_rights_and_disconnection_follow_the_name_through_rotations(cluster):
-    first = connect(cluster, "team")
-    reload(cluster, second=TEAM)
-    second = connect(cluster, "second")
-    reload(cluster, third=TEAM._replace(max_held=1))
-    assert reply_to(cluster, first, b"a/1") + reply_to(cluster, second, b"a/2") == "GB"
-    reload(cluster)
-    assert cluster.leader.up.clients.close_removed(lambda _, name: name == "team") == 2
-
-
 @pytest.mark.parametrize(
-    ("steps", "closed"),
-    [
-        ([{"second": TEAM}, {"second": Rights("team", (b"a/",))}], True),
-        ([{}, {"stranger": Rights("team")}], True),
-        ([{}, {"team": TEAM}], False),
-    ],
-    ids=["narrowed after a rotation", "name reused", "token restored"],
+    ("named", "closed"),
+    [({"second": TEAM}, True), ({"stranger": Rights("team")}, True), ({"team": TEAM, "second": TEAM}, False)],
+    ids=["rotation finished", "name reused", "rotation begun"],
 )
-def test_session_on_a_removed_secret(cluster, steps, closed):
+def test_a_session_lasts_as_long_as_its_secret_and_not_its_name(cluster, named, closed):
     client = connect(cluster, "team")
-    for named in steps:
-        reload(cluster, **named)
+    reload(cluster, **named)
     cluster.world.run(100 * MS)
     assert client.closed == closed
 

@@ -61,7 +61,7 @@ def test_node_that_was_down_refuses_old_tokens_and_gives_up_leadership(cluster):
     late.cut = False
     rejoin(cluster, late)
 
-    assert early.replies[-1][4] == b"auth_failed"
+    assert early.replies[-1][4] == b"shutting_down"
     assert outcomes(late, "old", "new", "kept") == ["auth_failed", "not_active", "ready"]
     assert log_in(late, "team").session.rights.prefixes == (b"a/",)
     assert late.up.admin_secret_removed("admin")
@@ -78,12 +78,13 @@ def test_node_that_was_down_refuses_old_tokens_and_gives_up_leadership(cluster):
     assert late.logged("tokens up to date") == 1
 
 
-def test_rolling_push_disturbs_neither_sessions_nor_the_leader(cluster):
-    leader, client = cluster.leader, log_in(cluster.leader, "old")
+def test_rolling_push_closes_only_removed_sessions_and_keeps_the_leader(cluster):
+    leader, client, removed = cluster.leader, log_in(cluster.leader, "kept"), log_in(cluster.leader, "old")
     for machine in (*cluster.followers, leader):
         push([machine], SECOND_FILES)
         cluster.world.run(ROLLOUT_NS // 3)
         assert outcomes(leader, "old", "kept") == ["auth_failed", "ready"]
+        assert removed.closed
     assert cluster.leader is leader
     assert reply_to(cluster, client, b"key") == "G"
     assert not any(machine.logged("tokens outdated") for machine in cluster.machines)

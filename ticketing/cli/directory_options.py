@@ -26,7 +26,10 @@ Finish = Annotated[
     bool, typer.Option("--finish", help="Applications have the new file: complete the paused rotation.")
 ]
 NoPause = Annotated[
-    bool, typer.Option("--yes", "-y", help="Do not pause. Applications with the old file cannot reconnect.")
+    bool,
+    typer.Option(
+        "--yes", "-y", help="Do not pause or ask. Applications with the old file lose their access."
+    ),
 ]
 
 

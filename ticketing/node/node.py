@@ -605,7 +605,7 @@ class Node:
         return self._status.status(membership, loop, self.shutdown)
 
     def reload(self, settings: NodeSettings) -> None:
-        """Use new tokens, peer secrets and nodes. Only sessions whose scope shrank or was renamed are closed."""
+        """Use new tokens, peer secrets and nodes. A session closes if it loses its secret, name or some scope."""
         self.node_lists.reload(settings, self.iteration.begin())
         self.clients.reload(settings)
         for peer in self.peers.reachable():
@@ -622,7 +622,6 @@ class Node:
         """Return the sessions for whose secret and token name `selects` is true."""
         return self.clients.access.select(selects)
 
-    def disconnect_removed(self, selects: Callable[[str, str], bool]) -> int:
-        """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
-        self.iteration.begin()
-        return self.clients.close_removed(selects)
+    def take_removed_count(self) -> int:
+        """Return how many sessions were closed for a removed secret since the previous call."""
+        return self.clients.access.take_removed_count()

@@ -78,8 +78,8 @@ class NodeApi(Protocol):
     def sessions_of(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
         """Return the sessions for whose secret and token name `selects` is true."""
 
-    def disconnect_removed(self, selects: Callable[[str, str], bool]) -> int:
-        """Close the sessions of the removed client tokens that `selects` accepts, and return their number."""
+    def take_removed_count(self) -> int:
+        """Return how many sessions were closed for a removed secret since the previous call."""
 
     events: EventLog
     reports: Queries

@@ -263,8 +263,8 @@ class Service:
     async def reload(self, *, retry: bool = False, tentative: bool = False) -> str | None:
         """Reload tokens, secrets, certificates and the node list, all or nothing. Return the error message on failure.
 
-        The sessions of a removed token stay open. `retry` marks an automatic retry, which does not log the same
-        error twice. The failure of a `tentative` reload only sets `reload_pending`.
+        `retry` marks an automatic retry, which does not log the same error twice. The failure of a `tentative` reload
+        only sets `reload_pending`.
         """
         async with self._reloading:
             try:

@@ -234,7 +234,7 @@ async def test_a_read_only_token_works_on_a_node_without_a_full_one(server):
     assert (await request(server.admin, "GET", "/v1/status", token=TOKENS["read-only"]))[0] == 200
 
 
-async def test_disconnect_selects_every_removed_token_only_if_it_names_none(server):
+async def test_disconnect_counts_the_sessions_that_a_reload_has_closed(server):
     await reload(server, node=replace(server.service.settings.node, client_tokens=("another token",)))
-    for body, closed in (({"names": ["billing"]}, 0), ({}, 1)):
-        assert (await request(server.admin, "POST", "/v1/disconnect", body))[1]["sessions"] == closed
+    for closed in (1, 0):
+        assert (await request(server.admin, "POST", "/v1/disconnect", {}))[1]["sessions"] == closed

@@ -14,6 +14,7 @@ from tests.support.runbook import section
 from tests.support.terminal import process_on_terminal
 from tests.support.wire import SessionClosedError
 from tests.tui.harness import run_dashboard
+from ticketing import AuthError, Indeterminate, TicketBroker
 from ticketing.admin.client import AdminAccess
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.protocol import frames
@@ -102,7 +103,7 @@ async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, t
     assert await token_metrics(node, admin.token) == {}
 
 
-async def test_rotation_update_and_disconnect_reach_open_sessions(node, root, log_in):
+async def test_rotation_update_and_removal_reach_open_sessions(node, root, log_in):
     run(root, "token add --name billing --prefix billing/ --max-held 1")
     old_secret = exported_secret(root, "billing")
     unnamed = await log_in(node, node.client_token)
@@ -111,9 +112,9 @@ async def test_rotation_update_and_disconnect_reach_open_sessions(node, root, lo
     assert (await old.acquire(b"billing/1", 5, 200)).what == "G"
     assert (await new.acquire(b"billing/2", 5, 200)).what == "B"
     run(root, "token update --name billing --max-held none")
-    run(root, "token rotate --name billing --finish")
     assert (await old.acquire(b"billing/2", 5, 200)).what == "G"
-    assert (await old.acquire_group([b"other"], 5, 5)).what == "D"
+    assert run(root, "token rotate --name billing --finish --yes -o json")["state"] == "done"
+    assert await asyncio.wait_for(old.over, 20) == "Eshutting_down"
     with pytest.raises(SessionClosedError, match="auth_failed"):
         await log_in(node, old_secret)
 
@@ -128,12 +129,12 @@ async def test_rotation_update_and_disconnect_reach_open_sessions(node, root, lo
     valid.replace(file)
 
     run(root, "token add")
-    for which, session in (("--old", unnamed), ("", old), ("billing", new)):
-        assert run(root, f"token remove {which} --disconnect --yes -o json")["closed"] == 1
-        assert await asyncio.wait_for(session.over, 20) == "Eauth_failed"
+    for which, session, reason in (("--old", unnamed, "Eshutting_down"), ("billing", new, "Eauth_failed")):
+        run(root, f"token remove {which} --yes")
+        assert await asyncio.wait_for(session.over, 20) == reason
 
 
-async def test_rotation_lists_old_clients_and_removal_closes_them(node, root, log_in, monkeypatch):
+async def test_finish_names_the_old_clients_and_asks(node, root, log_in, monkeypatch):
     run(root, "token add --name billing --prefix billing/")
     old = await log_in(node, exported_secret(root, "billing"))
     old.send(frames.encode_hello(b"invoices\x1b[2J"))
@@ -144,10 +145,25 @@ async def test_rotation_lists_old_clients_and_removal_closes_them(node, root, lo
     assert "127.0.0.1  'invoices\\x1b[2J'" in run(root, "token rotate --name billing")
     with monkeypatch.context() as patch:
         patch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: True, readline=["\n"].pop))
-        assert "Paused" in run(root, "token rotate --name billing --finish")
-    result = run(root, "token rotate --name billing --finish -o json")
+        assert "not confirmed" in run(root, "token rotate --name billing --finish", 1)
+    assert "add --yes" in run(root, "token rotate --name billing --finish", 2)
+    assert old.is_open
+    result = run(root, "token rotate --name billing --finish --yes -o json")
     assert result["state"] == "done"
     assert result["old_clients"] == [{"host": "127.0.0.1", "name": "invoices\x1b[2J"}]
+    assert await asyncio.wait_for(old.over, 20) == "Eshutting_down"
 
-    assert run(root, "token remove billing --disconnect --yes -o json")["closed"] == 2
-    assert await asyncio.wait_for(old.over, 20) == "Eauth_failed"
+
+async def test_holder_and_waiter_with_the_new_file_outlive_a_rotation(node, root, tmp_path):
+    stale = shutil.copytree(root, tmp_path / "stale", ignore=shutil.ignore_patterns("state"))
+    async with TicketBroker.from_config(root) as current, TicketBroker.from_config(stale) as left_behind:
+        held, lost = await current.lock("seat", lease=120).acquire(), await left_behind.lock("row").acquire()
+        waiter = asyncio.create_task(current.lock("seat", wait=120).acquire())
+        refused = asyncio.create_task(left_behind.lock("seat", wait=120).acquire())
+        await asyncio.to_thread(run, root, "token rotate --yes")
+        with pytest.raises(Indeterminate, match="auth_failed"):
+            await refused
+        with pytest.raises(AuthError):
+            await lost.release()
+        assert await held.release()
+        assert await (await waiter).release()

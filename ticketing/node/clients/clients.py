@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from ticketing.locks.manager.session import PROBED
 from ticketing.node.clients.access import SessionAccess
 from ticketing.node.clients.background import BackgroundWork
@@ -74,16 +72,9 @@ class Clients:
             self.requests.leader_address = address
 
     def reload(self, settings: NodeSettings) -> None:
-        """Apply new client tokens and the legacy-client policy. Sessions of a removed token stay open."""
+        """Apply new client tokens and the legacy-client policy."""
         self._settings = settings
         self.tokens.load(settings)
-
-    def close_removed(self, selects: Callable[[str, str], bool]) -> int:
-        """Start closing the sessions of removed secrets, and return their number.
-
-        `selects` gets a secret and the name of its token.
-        """
-        return self.sliced.close_later(self.access.of_removed(selects), frames.AUTH_FAILED)
 
     def announce(self, address: str | None) -> None:
         """Record the serving leader, or None, and start announcing it to all sessions with `L`."""

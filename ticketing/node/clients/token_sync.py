@@ -91,8 +91,6 @@ class TokenSync:
             return
         self._apply()
         if report.new_link and self._overdue_ns is not None:
-            # This node may have admitted these sessions after the removal, or missed `--disconnect`.
-            self._sliced.close_later(self._access.of_removed(lambda _secret, _name: True), frames.AUTH_FAILED)
             self._become_overdue()
 
     def tick(self, now_ns: int) -> None:
@@ -136,9 +134,10 @@ class TokenSync:
             if self._overdue_ns is None:
                 self._overdue_ns = self._shell.elapsed_ns() + ROLLOUT_NS
         self.lacks_client_tokens = len(accepted) < len(listed)
-        named = {rights.name: rights for rights in listed.values() if rights.name}
-        # Every released client reconnects after this reason.
-        self._sliced.close_later(self._access.load(self._spellings, accepted, named), frames.SHUTTING_DOWN)
+        names = {rights.name for rights in listed.values()}
+        for name, sessions in self._access.load(self._spellings, accepted):
+            # While the token exists, its client may have the new secret, and `auth_failed` would fail its waiters.
+            self._sliced.close_later(sessions, frames.SHUTTING_DOWN if name in names else frames.AUTH_FAILED)
 
     def _become_overdue(self) -> None:
         if not self.overdue:

@@ -84,7 +84,7 @@ def _unfinished_by_fingerprint(cluster: ClusterDirectory, prefix: str) -> Remova
 
 
 def _resume(cluster: ClusterDirectory, removal: Removal, *, disconnect: bool, yes: bool) -> Result:
-    confirm(tokens.removal_question(removal.subject, disconnect=disconnect), cluster=cluster, yes=yes)
+    confirm(tokens.removal_question(removal.subject), cluster=cluster, yes=yes)
     return revocation.finish(cluster.whole() if removal.name else cluster, removal, [], disconnect=disconnect)
 
 
@@ -128,7 +128,7 @@ def _change_files(
     remove_secrets(nodes, kind, removed, keep)  # Fails before the operator is asked.
     fingerprints = [fingerprint(secret) for secret in removed]
     confirm(
-        tokens.removal_question(f"{kind} token {', '.join(fingerprints)}", disconnect=disconnect),
+        tokens.removal_question(f"{kind} token {', '.join(fingerprints)}"),
         cluster=cluster,
         yes=yes,
     )

@@ -47,10 +47,11 @@ def new_secret() -> str:
     return secrets.token_urlsafe(TOKEN_BYTES)
 
 
-def removal_question(subject: str, *, disconnect: bool) -> str:
+def removal_question(subject: str) -> str:
     """Say what removing a token does."""
-    sessions = "Its open sessions will be closed." if disconnect else "Open lock sessions continue."
-    return f"Nodes will reject new connections that use the {subject}. {sessions}"
+    return (
+        f"Nodes will refuse the {subject}, and close its sessions. Its locks last until their leases expire."
+    )
 
 
 def current_secret(cluster: ClusterDirectory, kind: str) -> str | None:

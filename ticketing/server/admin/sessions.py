@@ -30,8 +30,8 @@ class SessionSource(Protocol):
     def sessions_of(self, selects: Selector) -> list[ClientSession]:
         """Return the selected sessions."""
 
-    def disconnect_removed(self, selects: Selector) -> int:
-        """Close the selected sessions whose secret is no longer accepted, and return their number."""
+    def take_removed_count(self) -> int:
+        """Return how many sessions were closed for a removed secret since the previous call."""
 
 
 class DisconnectBody(CommandBody):
@@ -79,16 +79,16 @@ class SessionRoutes:
     async def _disconnect(self, request: web.Request) -> web.Response:
         body = await read_body(request, DisconnectBody)
 
-        def selected(secret: str, name: str) -> bool:
-            everything = not body.fingerprints and not body.names
-            return everything or name in body.names or fingerprint(secret) in body.fingerprints
-
         def removed_admin(caller: Caller) -> bool:
-            return selected(caller.secret, caller.name) and not find_caller(self._settings(), caller.secret)
+            everything = not body.fingerprints and not body.names
+            selected = (
+                everything or caller.name in body.names or fingerprint(caller.secret) in body.fingerprints
+            )
+            return selected and not find_caller(self._settings(), caller.secret)
 
         async def action() -> Result:
             return {
-                "sessions": self._node.disconnect_removed(selected),
+                "sessions": self._node.take_removed_count(),
                 "admin_connections": self._connections.close_callers(removed_admin),
             }
 
