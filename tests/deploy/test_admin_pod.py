@@ -465,3 +465,16 @@ def test_a_cluster_that_never_formed_takes_another_size_and_keeps_its_credential
     assert (credentials(), namespace.skips, "locks-node-1" in namespace.objects) == (before, 0, False)
     with pytest.raises(CommandFailed, match="has nodes=3, but the cluster has 1 voters"):
         namespace.start_pod()
+
+
+def test_a_pod_beside_nodes_that_are_too_old_changes_nothing(namespace):
+    namespace.status = SERVING
+    namespace.start_pod()
+    namespace.status = SERVING | {"version": "1.9.0"}
+    namespace.writes.clear()
+    with pytest.raises(AdminError, match=r"node-3 runs 1\.9\.0") as refusal:
+        namespace.start_pod({"log": {"level": "debug"}})
+    assert "roll the Helm release back" in refusal.value.hint
+    assert (namespace.pod.run_once(), namespace.writes) == (False, [])
+    namespace.status = SERVING
+    assert namespace.pod.run_once()

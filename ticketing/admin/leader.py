@@ -24,6 +24,7 @@ from ticketing.admin.client import (
     with_query,
 )
 from ticketing.admin.errors import AdminError
+from ticketing.admin.versions import require_supported
 from ticketing.advice import cmd
 from ticketing.reports.models import NodeStatus, to_int
 
@@ -58,6 +59,7 @@ class LeaderClient:
         node is then known to be alive, so it gets `SCAN_S` seconds.
         """
         replies = require_any(run_blocking(self._access, _statuses_until_leader))
+        require_supported(replies)
         found = [(reply.address, reply.status) for reply in replies if reply.status is not None]
         self._last_address, status = max(found, key=lambda pair: _rank(pair[1]))
         self._located = True

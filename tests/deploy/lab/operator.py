@@ -11,7 +11,6 @@ from tests.support.runbook import commands
 OPERATOR = "ops"
 CLIENT = Path(__file__).with_name("client.py")
 HOSTS = {f"node-{number}": f"{letter}.example" for number, letter in enumerate("abcde", start=1)}
-VERSION_0_2 = "5b25216"
 NOT_ACQUIRED, BUSY, UNREACHABLE, REFUSED, UNHEALTHY, REMOVED = 3, 4, 7, 8, 9, 12
 
 

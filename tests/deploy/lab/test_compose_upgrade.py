@@ -3,26 +3,22 @@
 import pytest
 
 from tests.deploy.lab.compose import PURE_PYTHON, compose_host
-from tests.deploy.lab.operator import VERSION_0_2
 from tests.support.releases import LAST_RELEASE
 from ticketing import __version__
 
-# The Dockerfile of 0.2.0 always compiles, and not every machine allows that version's limit on open files.
 START_THE_RELEASE = """
-cp ticketing/{Dockerfile,.dockerignore,constraints.txt} released
 docker build --build-arg COMPILE=0 -t ticketing:local released
 ticketing init --host node-1 --host node-2 --host node-3
 ticketing deploy compose
 cd ticketing-cluster/deploy/compose
-sed -i /nofile/d compose.yaml
 docker compose --profile nodes up -d
 """
 
 
-@pytest.mark.parametrize(("release", "compiled"), [(LAST_RELEASE, True), (VERSION_0_2, False)])
-def test_upgrade_loses_no_lock(installation, tmp_path_factory, release, compiled):
+@pytest.mark.parametrize("compiled", [True, False])
+def test_upgrade_loses_no_lock(installation, tmp_path_factory, compiled):
     with compose_host(
-        tmp_path_factory.mktemp("machines"), installation(release), compiled=compiled
+        tmp_path_factory.mktemp("machines"), installation(LAST_RELEASE), compiled=compiled
     ) as operator:
         operator.within_s = 3600
         operator.machine.check("cp -r /srv/checkout released", user=operator.user)

@@ -10,7 +10,6 @@ from tests.deploy.lab.operator import (
     REMOVED,
     UNHEALTHY,
     UNREACHABLE,
-    VERSION_0_2,
 )
 from tests.support.releases import LAST_RELEASE
 from tests.support.runbook import commands
@@ -33,9 +32,8 @@ def assert_retired(host, name):
     assert host.unit(f"ticketing@{name}", "ExecMainStatus") == str(REMOVED)
 
 
-@pytest.mark.parametrize(("release", "resumes"), [(LAST_RELEASE, True), (VERSION_0_2, False)])
-def test_upgrade_loses_no_lock(systemd_cluster, release, resumes):
-    with systemd_cluster(release) as operator, operator.client():
+def test_upgrade_loses_no_lock(systemd_cluster):
+    with systemd_cluster(LAST_RELEASE) as operator, operator.client():
         before = operator.healthy()
         for machine in operator.machines.values():
             if machine.is_on:
@@ -45,13 +43,11 @@ def test_upgrade_loses_no_lock(systemd_cluster, release, resumes):
         assert after["domain"] == before["domain"]
         for old, new in zip(before["nodes"], after["nodes"], strict=True):
             host, unit = operator.machines[HOSTS[new["place"]]], f"ticketing@{new['place']}"
-            old_id, new_id = int(old["node_id"]), int(new["node_id"])
-            assert new_id == old_id if resumes else new_id > old_id
+            assert new["node_id"] == old["node_id"]
             assert new["version"] == __version__ != old["version"]
             installed = host.path(host.unit(unit, "FragmentPath"))
             assert installed.read_text() == operator.machine.path(GENERATED_UNIT).read_text()
             assert host.unit(unit, "NeedDaemonReload") == "no"
-            # Version 0.2.0 set no priorities, and its unit had no system call filter.
             assert host.check(f"journalctl -q -p notice..notice -t ticketing -u {unit}")
             host.check(f"grep -P 'Seccomp:\\t2' /proc/{host.unit(unit, 'MainPID')}/status")
             assert host.unit(unit, "StartLimitIntervalUSec") == "0"

@@ -114,20 +114,12 @@ async def test_survivor_logs_lost_peers_and_the_diagnosis(make_cluster):
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", ["6077f92"])
 @pytest.mark.parametrize("size", sample([1, 3], [1]))
-async def test_tokens_rise_and_leases_hold_through_upgrades_and_rollbacks(
-    make_cluster, open_session, previous, size
-):
+async def test_tokens_rise_and_leases_hold_through_an_upgrade(make_cluster, open_session, previous, size):
     """The old version dates its second domain 68 minutes ahead, so from then on only the files protect the tokens."""
     cluster = make_cluster(size, program=previous)
     cluster.start()
     token, old, new = 0, [previous] * size, [PROJECT] * size
-    for clean, programs in (
-        (True, old),
-        (False, new),
-        (False, old),
-        (True, [*new[:2], previous][:size]),
-        (True, new),
-    ):
+    for clean, programs in ((True, old), (False, new), (True, new)):
         expiry_s = time.monotonic() + 100
         before, token = (
             token,
@@ -140,35 +132,3 @@ async def test_tokens_rise_and_leases_hold_through_upgrades_and_rollbacks(
         assert (await start_and_form(cluster))["serves_in_s"] >= expiry_s - time.monotonic() - 0.5
         await cluster.nodes[0].admin_request("POST", "/v1/form", {"first": True})
     assert (await (await open_session(await cluster.leader())).acquire(b"seat", 5, 5)).token > token
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("commit", ["9c2d369"])
-@pytest.mark.parametrize("size", sample([1, 3], [3]))
-async def test_rollback_invalidates_a_clean_stop(make_cluster, open_session, previous, size):
-    """The old version leaves `leases.json` untouched. With three nodes, only the leader is rolled back."""
-    cluster = make_cluster(size, program=previous)
-    first = cluster.nodes[0]
-    for node in cluster.nodes:
-        node.program = PROJECT
-    cluster.start()
-    if size == 1:  # The old `init` gives a standalone node no permit.
-        await until_async(lambda: has_leader(first), "the node has formed its domain")
-        await first.admin_request("POST", "/v1/form", {"first": True})
-    await cluster.wait_healthy()
-    await stop_all(cluster, clean=True)
-
-    first.program = previous
-    status = await start_and_form(cluster)
-    if size == 1:
-        session = await open_session(await cluster.leader())
-        assert (await session.acquire(b"seat", 5, 200)).what == "G"
-    else:
-        assert status["serves_in_s"] > 220
-        for node in cluster.others(first):
-            assert (await until_async(node.status, "the node responds"))["serves_in_s"] > 220
-    await stop_all(cluster, clean=True)
-
-    first.program = PROJECT
-    assert (await start_and_form(cluster))["serves_in_s"] > 220
-    assert "cannot be read" not in first.log.read_text()

@@ -18,6 +18,7 @@ from typing import NoReturn
 
 from ticketing.admin.client import AdminAccess, Reply, fetch_statuses
 from ticketing.admin.errors import AdminError
+from ticketing.admin.versions import require_supported
 from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.directory.cluster import ClusterDirectory
@@ -97,6 +98,12 @@ class AdminPod:
                 self._reload()
         if "open the directory" in self.problems:
             return False
+        if self._stage is Stage.DIRECTORY and store.is_stored(self._root):
+            # Change nothing that the old nodes read, so that `helm rollback` finds the release as it was.
+            with self._attempt("check the versions"):
+                require_supported(fetch_statuses(admin_access(ConnectionFlags(config=str(self._root)))))
+            if "check the versions" in self.problems:
+                return False
         if self._stage is Stage.DIRECTORY:
             with self._attempt("apply the values"):
                 chart_directory.apply_values(self._release, self._root)

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from ticketing.admin.client import Reply, call, diagnose_replies, fetch_statuses, require_any, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import new_id
+from ticketing.admin.versions import require_supported
 from ticketing.advice import NextStep, cmd, screen_of
 from ticketing.config.unfinished import unfinished_changes_in
 from ticketing.console.errors import CommandFailed, ExitCode, say
@@ -74,7 +75,9 @@ class Startup:
         """Poll until the cluster serves and return the leader's status, or fail with the reason why it does not."""
         since_s = time.monotonic()
         for _ in attempts(within_s):
-            if leader := self.poll():
+            leader = self.poll()
+            require_supported(self._replies)
+            if leader:
                 return leader
             for node in started:
                 if not node.running():

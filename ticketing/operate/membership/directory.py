@@ -48,7 +48,7 @@ def prepare(cluster: ClusterDirectory, change: Change, files: Files, domain_id: 
         nodes = with_node(files.nodes, change.spec)
         command = OperatorCommand(command_id=f"{new_id()}@{domain_id}", who=operator(), why=change.reason)
         operations.replacements[change.name] = PendingReplacement(
-            paths[change.name], change.old_node_id, change.form, spec=change.spec
+            paths[change.name], form=change.form, spec=change.spec
         )
     else:
         nodes = NodeList(files.nodes.generation, (*files.nodes.nodes, *change.add))
@@ -89,7 +89,7 @@ def record(cluster: ClusterDirectory, nodes: NodeList, replaced: Sequence[Replac
     for change in replaced:
         path = change.directories[change.name]
         operations.replacements[change.name] = PendingReplacement(
-            _relative(path, root), change.old_node_id, change.form, recorded=True, spec=change.spec
+            _relative(path, root), form=change.form, recorded=True, spec=change.spec
         )
         changes[path / STATE_FOLDER / REPLACE] = None
     cluster.commit(changes)

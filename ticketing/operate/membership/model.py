@@ -74,7 +74,6 @@ class ReplaceChange(_Change):
     name: str
     spec: NodeSpec
     command_id: str = ""
-    old_node_id: str | None = None
     form: bool = False
     """Whether it ends by forming a domain."""
 
@@ -87,7 +86,7 @@ class ReplaceChange(_Change):
 
     @property
     def generation(self) -> int:
-        """That of the new installation, and the lowest that the resulting list can have. 0 for old nodes."""
+        """That of the new installation, and the lowest that the resulting list can have."""
         return self.spec.generation
 
     @property
@@ -246,7 +245,7 @@ class Consent(Enum):
 
 
 class Verdict(Enum):
-    """How a change has ended, according to a leader that makes no node list for it. Each value is its `reason`."""
+    """How a stored replacement of generation 0 has ended. Each value is the `reason` of a leader's refusal."""
 
     REPLACED = "already_replaced"
     UNDONE = "already_undone"

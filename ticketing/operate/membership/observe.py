@@ -13,6 +13,7 @@ import msgspec
 from ticketing.admin.client import AdminAccess, Reply, fetch_statuses, statuses_of
 from ticketing.admin.errors import AdminError
 from ticketing.admin.leader import LeaderClient
+from ticketing.admin.versions import require_supported
 from ticketing.config import replacement
 from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
 from ticketing.config.load import load_node
@@ -93,7 +94,7 @@ def _replacements(cluster: ClusterDirectory) -> Iterator[ReplaceChange]:
     root, operations, plan = cluster.root, cluster.operations, cluster.operations.resize
     found = replacement.unfinished_replacements(cluster)
     for name in sorted({*found, *operations.replacements} - set(plan.directories if plan else ())):
-        pending = operations.replacements.get(name) or PendingReplacement("", None)
+        pending = operations.replacements.get(name) or PendingReplacement("")
         directory, spec = found.get(name, root / pending.directory), pending.spec
         source = directory if name in found else root / name
         if (name in found or (pending.recorded and spec is None)) and is_file(source / NODE_FILE):
@@ -106,7 +107,6 @@ def _replacements(cluster: ClusterDirectory) -> Iterator[ReplaceChange]:
                 directories={name: directory if is_adoptable(root, directory) else directory.resolve()},
                 prepared=pending.recorded or name in found,
                 command_id="" if command is None else command.command_id,
-                old_node_id=pending.old_node_id,
                 reason="ticketing node replace" if command is None else command.why,
                 form=pending.form,
                 recorded=pending.recorded,
@@ -135,6 +135,7 @@ def ask_nodes(access: AdminAccess, files: Files | None = None) -> tuple[AdminAcc
         nodes = newest([*local, *reported])
         wanted = _addresses(nodes, access._replace(nodes=tuple(replies)), access.nodes, files and files.nodes)
     shown = tuple(_unless_excluded(replies[node], nodes) for node in wanted if node in replies)
+    require_supported(shown)
     # Nodes that respond come first, so that a search for the leader does not wait for a dead host.
     known = tuple(sorted(replies, key=lambda node: replies[node].status is None))
     sighting = Sighting(shown, tuple(reported), None, clock_generation(statuses_of(shown)))
@@ -169,7 +170,7 @@ def ask_leader(access: AdminAccess, sighting: Sighting) -> Sighting:
 
 
 def _lists(reported: Iterable[models.NodeList]) -> list[NodeList]:
-    """Convert lists from the admin API, and drop those that are not settled or come from a node without lists."""
+    """Convert lists from the admin API, and drop those that are not settled or not valid."""
     lists = (
         NodeList(
             each.generation,

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ticketing.node.errors import CannotError
 from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.releases import OLDEST, is_too_old
 from ticketing.reports.models import ProcessStatus
 from ticketing.server.admin.access import authorize, caller_of
 from ticketing.server.admin.commands import (
@@ -149,6 +150,7 @@ class AdminServer:
                 )
                 if connection is not None:
                     connection.request_started(caller)
+                _refuse_old_command(request.headers.get("User-Agent", ""))
             if request.path == "/metrics":
                 read_query(request)
             return await handler(request)
@@ -218,6 +220,16 @@ class AdminServer:
             return {"reloaded": True, "loaded": self._loaded()}
 
         return await self._commands.run(request, body, action)
+
+
+def _refuse_old_command(user_agent: str) -> None:
+    """Keep the next step in the message, because `status` prints no hint for a single node."""
+    program, _, version = user_agent.partition("/")
+    if program == "ticketing" and is_too_old(version):
+        message = (
+            f"this node works only with commands of {OLDEST} or later; use the command of the newest node"
+        )
+        raise ApiError(400, "version_too_old", message)
 
 
 def _refuse_if(reason: str | None, code: str) -> None:

@@ -4,10 +4,10 @@ import pytest
 
 from tests.deploy.lab import layers
 from tests.deploy.lab.kubernetes.operator import own_namespace
+from tests.support.releases import LAST_RELEASE
 from tests.support.runbook import commands
 
 PAGE = "docs/reference/kubernetes.md"
-VERSION_1_0 = "2abb2ef"
 APPLY = "kubectl apply -f ticketing-cluster/deploy/kubernetes"
 
 
@@ -18,14 +18,13 @@ def operator(lab):
         yield operator
 
 
-def test_cluster_of_version_1_0_moves_to_the_new_manifests_and_follows_the_page(operator):
-    operator.lab.load({"released": []}, VERSION_1_0)
-    layers.copy_source(operator.machine.path(f"{operator.home}/released"), VERSION_1_0)
+def test_cluster_of_the_last_release_moves_to_the_new_manifests_and_follows_the_page(operator):
+    operator.lab.load({"released": []}, LAST_RELEASE)
+    layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
     init = commands(PAGE, "Install")[0].command
     for command in (init, "ticketing deploy kubernetes --image registry.example/ticketing:released"):
         operator.shell(f"PYTHONPATH=~/released {command}")
     operator.shell(APPLY)
-    assert operator.get("statefulset node")["spec"]["updateStrategy"]["type"] == "OnDelete"
     operator.wait_for_pods()
     domain = operator.healthy()["domain"]
 

@@ -13,7 +13,6 @@ from tests.deploy.lab.machines import wait_for
 from tests.support.releases import LAST_RELEASE
 from ticketing.config.issuing import make_ca, make_node_certificate
 
-RELEASES = {"1.1": "0817268", "last": LAST_RELEASE}
 INSTALL = f"helm install ticketing {CHART} --set image=registry.example/ticketing:1 {SMALL}"
 UPGRADE = f"{CHANGE} --wait"
 ONE_WORKER = r"--set 'nodeSelector.kubernetes\.io/hostname=worker-5'"
@@ -207,10 +206,10 @@ def test_wrong_storage_class_is_named_with_a_remedy_that_works(operator):
     operator.wait_for_log("form --first")
 
 
-@pytest.mark.parametrize("version", RELEASES)
-def test_earlier_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(operator, version):
-    operator.lab.load({version: []}, RELEASES[version])
-    layers.copy_source(operator.machine.path(f"{operator.home}/released"), RELEASES[version])
+def test_last_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(operator):
+    version = "last"
+    operator.lab.load({version: []}, LAST_RELEASE)
+    layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
     operator.follow(
         "kubernetes",
         "Install",
@@ -225,7 +224,7 @@ def test_earlier_release_upgrades_and_rolls_back_with_its_locks_and_its_settings
     assert operator.images() == {"2"}
     assert operator.get("secret ticketing-client")["data"] == client
     settings = secret_file(operator, "nodes", "node-1.toml")
-    assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (version != "1.1", True)
+    assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (True, True)
     assert "error" not in operator.shell("kubectl logs deploy/ticketing-admin")
     assert operator.pods()[operator.pod]["spec"]["terminationGracePeriodSeconds"] == 640
     with operator.client():

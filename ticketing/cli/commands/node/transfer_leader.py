@@ -9,6 +9,7 @@ import typer
 from ticketing.admin.client import AdminAccess, fetch_statuses, require_any
 from ticketing.admin.health import ClusterHealth, cluster_health
 from ticketing.admin.leader import LeaderClient
+from ticketing.admin.versions import require_supported
 from ticketing.advice import cmd
 from ticketing.cli.completers import complete_node
 from ticketing.cli.options import (
@@ -58,7 +59,9 @@ def transfer_leader(
 
 def require_leader(access: AdminAccess) -> ClusterHealth:
     """Return the cluster's health, or fail with the diagnosis if no leader is serving."""
-    health = cluster_health(require_any(fetch_statuses(access)))
+    replies = require_any(fetch_statuses(access))
+    require_supported(replies)
+    health = cluster_health(replies)
     if not health.served:
         message = "cannot reach a serving leader (" + health.diagnosis.summary + ")"
         raise CommandFailed(message, ExitCode.UNREACHABLE, hint=health.diagnosis.advice)

@@ -1,0 +1,70 @@
+"""A node or command before 1.10 gets one refusal, and the cluster loses nothing by it."""
+
+import asyncio
+
+import pytest
+
+from tests.support.cluster import PROJECT, run_ticketing, wait_status
+from tests.support.raw_http import request
+from tests.support.releases import RELEASES, restart
+from ticketing.admin.client import Reply
+from ticketing.deploy.kubernetes.pods import NodePod
+from ticketing.operate.kubernetes.pre_stop import may_stop
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+REFUSAL = "and this version works only with nodes of 1.10 or later"
+CHANGES = (
+    "node restart --rolling --supervised --force",
+    "node replace --node 2 --yes --host 127.0.0.2",
+    "resize --nodes 5 --yes",
+    "node transfer-leader",
+    "form --yes",
+    "locks list",
+)
+
+
+async def command(cluster, line, program=PROJECT):
+    return await asyncio.to_thread(run_ticketing, *line.split(), folder=cluster.folder, program=program)
+
+
+@pytest.mark.parametrize("commit", [RELEASES["0.2.0"]])
+async def test_commands_refuse_old_nodes_and_change_nothing_but_can_stop_them(make_cluster, previous):
+    cluster = make_cluster(program=previous)
+    cluster.start()
+    await cluster.wait_healthy()
+    files = {file: file.read_bytes() for file in cluster.folder.rglob("*.toml")}
+    for line in CHANGES:
+        done = await command(cluster, line)
+        assert (done.status, f"node-3 runs 0.2.0, {REFUSAL}" in done.error) == (1, True), (line, done)
+    assert {file: file.read_bytes() for file in cluster.folder.rglob("*.toml")} == files
+    assert (await command(cluster, "node stop --all --yes")).status == 0
+    assert [await node.ended() for node in cluster.nodes] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("commit", [RELEASES["1.9.0"]])
+async def test_a_refused_rollout_stops_at_one_node_and_rolls_back(make_cluster, previous, open_session):
+    cluster = make_cluster(program=previous)
+    cluster.start()
+    leader = await cluster.wait_healthy()
+    kept = await (await open_session(leader)).acquire(b"kept", 5, 250)
+    new, _ = cluster.others(leader)
+    await restart(new, PROJECT)
+    for node in (new, leader):
+        await node.logged("upgrade every node to 1.10 first")
+
+    status = await command(cluster, "status --check")
+    assert (status.status, REFUSAL in status.error, "firewall" in status.error) == (9, True, False), status
+    status = await command(cluster, "status", previous)
+    assert "works only with commands of 1.10 or later" in status.out + status.error, status
+
+    # Kubernetes goes no further than a pod that is not ready, and replaces it only after its hook has ended.
+    assert (await request(new.admin, "GET", "/readyz?voter=true"))[0] == 503
+    replies = [Reply(node.place, node.admin, await wait_status(node)) for node in cluster.nodes]
+    pods = [NodePod(n, "", "", ready=node is not new) for n, node in enumerate(cluster.nodes, 1)]
+    agrees = (await leader.admin_request("GET", f"/v1/can-stop?place={new.place}"))["can_stop"]
+    assert may_stop(pods[cluster.nodes.index(new)], pods, replies, leader_agrees=agrees)
+
+    await restart(new, previous)
+    session = await open_session(await cluster.wait_healthy())
+    assert (await session.release(kept.token, b"kept")).what == "R"
