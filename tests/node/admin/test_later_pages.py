@@ -49,7 +49,7 @@ def test_each_page_shows_the_changes_since_the_previous_one(monkeypatch, wanted,
             changes += [Grant((key,), 3, 2, 9, 0, name), Grant((key, key + b"x"), 0, 2, 9, 0, name)]
             table.apply([draw.choice(changes)], 0)
         page = finish(search.by_key(wanted, after, 4))
-        assert page == finish(search._single_page(table, wanted, after, 4))
+        assert page == finish(search._scanned_page(table, wanted, after, 4))
         after = page.last_key
 
 
