@@ -362,5 +362,8 @@ class Network:
     def drop_host(self, host: Host) -> None:
         """Close an exited process's listeners and connections."""
         self.close_listeners(host)
-        for end in [end for end in self._ends if end.host is host]:
+        for end in self.ends_of(host):
             self.hang_up(end)
+
+    def ends_of(self, host: Host) -> list[End]:
+        return [end for end in self._ends if end.host is host]

@@ -17,6 +17,8 @@ from ticketing.raft.election import Role
 from ticketing.raft.types import RaftSettings
 
 DRAIN_NS = 1 * S
+CLOSING_NS = (MS, MS, 20 * MS, 1_200 * MS)
+"""Limits on how long a shell closes its connections before it saves. Only a slow client makes it take a second."""
 DEPOSABLE_NS = RaftSettings().election_timeout_min_ns
 HANDSHAKE_NS = 5 * S
 """The time allowed from accept to authentication."""
@@ -184,8 +186,27 @@ class Process:
     def slow(self, session: ClientSession, end: End) -> None:
         self.call(lambda: None if end.ended else self.node.session_slow(session), end)
 
-    def exit(self, status: int, reason: str) -> None:
+    def exit(self, status: int, reason: str, *, saves: bool) -> None:
+        """Like the real shell, run no further iteration or timer, but deliver input until the links are closed."""
         self._observe_exit(self)
+        if not saves:
+            self._exit(status, reason)
+            return
+        self.network.close_listeners(self)
+        closing_ns = self.world.between(0, self.world.rng.choice(CLOSING_NS))
+        self.world.after(closing_ns, lambda: self._save_and_exit(status, reason))
+
+    def _save_and_exit(self, status: int, reason: str) -> None:
+        if self.alive and self.paused and not self.frozen:
+            self.world.at(self.wakes_ns + 1, lambda: self._save_and_exit(status, reason))
+        elif self.alive and not self.paused:
+            for end in self.network.ends_of(self):
+                if isinstance(end.io, SimLink):
+                    self.node.link_down(end.io, refused=False)
+            self.shell.save()
+            self._exit(status, reason)
+
+    def _exit(self, status: int, reason: str) -> None:
         self._terminate()
         self.world.say(self.name, "exit", f"{status} {reason}")
         self._ended(self, status, reason)
@@ -319,7 +340,7 @@ class Process:
             self._arm()
 
     def _flush(self) -> None:
-        if self.alive and self._flush_asked and not self.paused:
+        if self.alive and self._flush_asked and not self.paused and not self.shell.stopped:
             self._flush_asked = False
             self._note_stall()
             self.node.flush()
@@ -328,7 +349,7 @@ class Process:
             self._arm()
 
     def _arm(self) -> None:
-        if not self.alive:
+        if not self.alive or self.shell.stopped:
             return
         deadline_ns = self.node.next_deadline_ns()
         if self._timer_ns is None or deadline_ns < self._deadline_ns:
@@ -346,7 +367,7 @@ class Process:
             self._arm()  # Like the real shell, follow a postponed deadline without a tick.
             return
         self._read(len(self._inbox))
-        if self.alive:
+        if self.alive and not self.shell.stopped:
             self.node.tick()
             self._end_iteration()
 

@@ -167,6 +167,8 @@ class SimShell:
         self._writes: deque[_Write] = deque()
         """Disk operations run one at a time."""
         self._found_full = False
+        self._parts: Callable[[], Iterator[bytes] | None] | None = None
+        """Reads the state that the node has asked to save."""
         self._rng = Random(world.rng.getrandbits(64))
 
     def random_bytes(self, count: int) -> bytes:
@@ -323,8 +325,16 @@ class SimShell:
             self._finish_writes(len(self._writes))  # A stopping process waits for its disk.
 
     def save_at_exit(self, parts: Callable[[], Iterator[bytes] | None], until_ms: int) -> None:
-        if self.world.now >= self._failed_until_ns and not self.disk.full:
-            content = (self.disk.files[LEASES], self.disk.boots, list(parts()))
+        self._parts = parts
+
+    def save(self) -> None:
+        """Model `RealShell.close` and `save`, after the last input: finish the writes, and only then read the state."""
+        assert self._parts is not None
+        if self.world.now < self._failed_until_ns or self.disk.full:
+            return
+        self._finish_writes(len(self._writes))
+        if (parts := self._parts()) is not None:
+            content = (self.disk.files[LEASES], self.disk.boots, list(parts))
             self.disk.files[SAVED] = msgspec.msgpack.encode(content)
 
     def remove(self, name: str) -> None:
@@ -390,12 +400,12 @@ class SimShell:
         for _ in range(count):
             write = self._writes.popleft()
             write.run()
-            self.process.call(write.done)
+            self.process.call(lambda done=write.done: None if self.stopped else done())
 
     def stop(self, status: int, reason: str) -> None:
         if not self.stopped:
             self.stopped = True
-            self.process.exit(status, reason)
+            self.process.exit(status, reason, saves=self._parts is not None)
 
     def log(self, level: str, event: str, **fields: object) -> None:
         world = self.world
