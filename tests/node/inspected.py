@@ -1,7 +1,6 @@
 """A node with shortcuts to its internal state, for tests and the simulator."""
 
 from ticketing.node.node import Node
-from ticketing.node.peers.framing import PeerKind
 
 
 class InspectedNode(Node):
@@ -27,12 +26,3 @@ class InspectedNode(Node):
 
     def transfer(self, name):
         return self.leadership.transfer(self.iteration.begin(), name)
-
-    def pose_as_older_version(self, level=0):
-        """Take an incarnation of an older feature level. Call this before the node starts."""
-        self.incarnation |= 1 << level
-        self.local.incarnation = self.bootstrap.protocol._process.incarnation = self.incarnation
-
-    def ignore_certificates(self):
-        """Drop the peers' reports about their certificates, as versions up to 1.8 do."""
-        del self.router._handlers[PeerKind.CERTIFICATE]

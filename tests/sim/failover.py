@@ -35,7 +35,7 @@ def change_leader_under_a_queue(scenario) -> None:
     outer, blocked = _queue_on_a_key_with_room(scenario, clients)
     summarised = world.chance(0.7)
     if not summarised:
-        _lead_like_an_older_version(scenario)
+        _lose_the_summaries(scenario)
     slow = rng.choice(clients)
     slow.freeze()
     old = scenario.leader()
@@ -106,7 +106,7 @@ def _queue_on_a_key_with_room(scenario, clients) -> tuple[Call, list[Call]]:
     return outer, blocked
 
 
-def _lead_like_an_older_version(scenario) -> None:
+def _lose_the_summaries(scenario) -> None:
     """Send no summaries, so that the next leader must guess which keys had waiters."""
     sender = scenario.leader().node.leadership.summaries
     sender._linked, sender._informed = list, set()

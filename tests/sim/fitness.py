@@ -30,20 +30,14 @@ class Faults(NamedTuple):
     certificate: int
     tokens: bool
     disk: bool
-    older: bool
-    """It runs version 1.8, which neither reports a certificate nor reads such reports."""
 
-    def severity(self, judge: Faults) -> tuple[bool, int, bool]:
-        """Return what the node `judge` can know of these faults, worst first."""
-        certificate = VALID if self.older or judge.older else self.certificate
-        return self.clock, certificate, self.tokens or self.disk
+    @property
+    def severity(self) -> tuple[bool, int, bool]:
+        """The faults, worst first."""
+        return self.clock, self.certificate, self.tokens or self.disk
 
     def is_fitter_than(self, leader: Faults) -> bool:
-        return not self.clock and self.severity(leader) < leader.severity(leader)
-
-    def must_relieve(self, leader: Faults) -> bool:
-        hands_back = self.older and (self.tokens or self.disk) and not leader.clock
-        return self.is_fitter_than(leader) and not hands_back
+        return not self.clock and self.severity < leader.severity
 
 
 class FitnessScenario(VerdictScenario):
@@ -74,21 +68,17 @@ class FitnessScenario(VerdictScenario):
         rng, chance, names = self.world.rng, self.world.chance, list(self.machines)
         wrong_clocks = rng.sample(names, rng.randint(0, len(names) // 2))
         current = rng.choice(names)
-        older_share = rng.choice((0, 0.4))
         for name in names:
             self._faults[name] = Faults(
                 clock=name in wrong_clocks,
                 certificate=rng.choice(tuple(LEFT_MS)),
                 tokens=name != current and chance(0.3),
                 disk=chance(0.3),
-                older=chance(older_share),
             )
             self.world.say(name, "faults", str(self._faults[name]))
 
     def _afflict(self, machine, faults: Faults) -> None:
         node = machine.process.node
-        if faults.older:
-            node.ignore_certificates()
         if faults.clock:
             self._inject(self.world.rng.choice(("clock", "chrony")), machine, machine)
         if faults.disk:
@@ -101,10 +91,9 @@ class FitnessScenario(VerdictScenario):
         """Call this for each turn, so that an expiring certificate stays so. Like real ones, they differ a little."""
         now_ms = (WALL_START_NS + self.world.now) // MS
         for name, faults in self._faults.items():
-            if not faults.older:
-                ends_ms = now_ms + LEFT_MS[faults.certificate] + self.world.between(0, 2_000)
-                process = self.machines[name].process
-                process.call(partial(process.node.certificate_checked, ends_ms))
+            ends_ms = now_ms + LEFT_MS[faults.certificate] + self.world.between(0, 2_000)
+            process = self.machines[name].process
+            process.call(partial(process.node.certificate_checked, ends_ms))
 
     def _watch_handovers(self, process) -> None:
         log = process.shell.log
@@ -130,5 +119,5 @@ class FitnessScenario(VerdictScenario):
         former.call(lambda: former.node.transfer(name))
         self.world.run(self.world.now + TURN_NS)
         leader = self.leader().machine
-        if any(other.must_relieve(self._faults[leader]) for other in self._faults.values()):
+        if any(other.is_fitter_than(self._faults[leader]) for other in self._faults.values()):
             raise Violation("an unfit leader hands over", f"{leader} still leads: {self._faults}")

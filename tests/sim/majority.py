@@ -46,7 +46,7 @@ class MajorityScenario(Scenario):
         swarm.nodes, swarm.far = self.world.rng.choice((3, 3, 5)), min(swarm.far, 20 * MS)
         swarm.standalone = swarm.tiny = swarm.narrow = swarm.spared = False
         swarm.clients = swarm.lock_clients = swarm.scoped_clients = swarm.snapshot_ns = 0
-        swarm.older_versions = swarm.save_cuts = swarm.cut_changes = 0
+        swarm.save_cuts = swarm.cut_changes = 0
         swarm.rates_hold = swarm.even_rates = swarm.cuts = swarm.pauses = swarm.sleeps = True
         swarm.resume_ns, swarm.delta_ns = 900 * S, 500 * MS
         return swarm

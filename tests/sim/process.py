@@ -192,6 +192,7 @@ class Process:
         if not saves:
             self._exit(status, reason)
             return
+        self.world.after(0, lambda: self._observe_exit(self))  # The rest of this iteration is saved too.
         self.network.close_listeners(self)
         closing_ns = self.world.between(0, self.world.rng.choice(CLOSING_NS))
         self.world.after(closing_ns, lambda: self._save_and_exit(status, reason))

@@ -356,9 +356,6 @@ class Scenario:
             self.resumes.begin,
             self._exited,
         )
-        may_be_older = machine.lives > 1 and not self.healing and not machine.process.node.local.resumes
-        if may_be_older and self.world.chance(self.swarm.older_versions):
-            machine.process.node.pose_as_older_version(self.world.rng.choice((0, 1)))
         machine.process.on_iteration = self._serving_recorder.after_iteration
         machine.process.shell.on_outrun = self._progress.member_outrun
         machine.process.shell.snapshot_ns = self.swarm.snapshot_ns
@@ -528,14 +525,7 @@ class Scenario:
     def _can_fail_over(self) -> bool:
         """The order guarantee needs capacity, and a next leader that is current and can grant."""
         swarm = self.swarm
-        unfit = (
-            swarm.standalone
-            or swarm.tiny
-            or swarm.row
-            or swarm.older_versions
-            or swarm.snapshot_ns
-            or swarm.narrow
-        )
+        unfit = swarm.standalone or swarm.tiny or swarm.row or swarm.snapshot_ns or swarm.narrow
         return self._can_restart() and swarm.even_rates and not unfit
 
     def _can_restart(self) -> bool:

@@ -328,7 +328,7 @@ class SimShell:
         self._parts = parts
 
     def save(self) -> None:
-        """Model `RealShell.close` and `save`, after the last input: finish the writes, and only then read the state."""
+        """Model `AsyncioShell.close` and `save`: finish the writes, and only then read the state."""
         assert self._parts is not None
         if self.world.now < self._failed_until_ns or self.disk.full:
             return

@@ -138,8 +138,8 @@ class Swarm:
         """The share of stops that are operator requests rather than signals."""
         self.lock_clients = 0 if self.tiny else choice((0, 1, 2))
         """Clients that use `lock()`, key sets, semaphores, readers and nested calls."""
-        self.older_versions = choice((0.0, 0.0, 0.8)) if self.lock_clients and not self.standalone else 0.0
-        """The probability that a process restarted in the fault phase poses as a version without them."""
+        self.many_kills = bool(self.lock_clients) and not self.standalone and choice((False, False, True))
+        """Nodes often rejoin while those clients hold their grants."""
         self.scoped_clients = choice((0, 0, 2)) if self.lock_clients else 0
         """Further `lock()` clients, which share a token with a scope and quotas."""
         resumes = world.seed % 7 in RESUMING
@@ -185,7 +185,7 @@ class Swarm:
         if self.snapshot_ns:
             self.phase_ns = max(self.phase_ns, 6 * S)
             self.log_keep_bytes = min(self.log_keep_bytes, 2_000)
-        if self.older_versions:
+        if self.many_kills:
             self.kills, self.phase_ns = max(self.kills, 30), max(self.phase_ns, 6 * S)
         if self.sleeps:
             self.phase_ns *= 2

@@ -40,7 +40,6 @@ def test_no_seed_violates_an_invariant(seeds: range) -> None:
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param(103327, id="an older survivor needs an operator"),
         pytest.param(104421, id="a postponed try is overtaken"),
         pytest.param(106082, id="a replacement waits behind a learner that never catches up"),
         pytest.param(117099, id="a slow client hears of the new leader before the old one does"),

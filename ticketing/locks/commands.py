@@ -29,12 +29,12 @@ class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     lease: int = 0
     """Whole seconds, 1..250."""
     wall_ms: int = 0
-    """The leader's Unix time in milliseconds, for display only. Up to 0.2.0, it is 0 if the key becomes free."""
+    """The leader's Unix time in milliseconds, for display only."""
     name: str = ""
     """The new holder's `holder_label`."""
     renewal: int = ANY_RENEWAL
     by: str = ""
-    """The `holder_label` of a client that releases another's grant, for the history. Nodes up to 1.1 ignore it."""
+    """The `holder_label` of a client that releases another's grant, for the history."""
 
 
 class Extend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -83,7 +83,7 @@ class GrantAnyLimit(Grant, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """Makes the next fencing token at least `floor`. It changes no key, and nodes up to 1.1 stop on it."""
+    """Makes the next fencing token at least `floor`. It changes no key."""
 
     floor: int
 

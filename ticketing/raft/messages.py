@@ -49,7 +49,7 @@ class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fals
     prospective: Natural
     granted: bool
     tail: LogTail | None = None
-    """What the pre-candidate lacks, from a member that cannot win itself. Versions up to 1.4 omit and ignore this."""
+    """What the pre-candidate lacks, from a member that cannot win itself."""
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -141,12 +141,12 @@ def encode(message: Message) -> bytes:
     return encode_extended(message, 3) if type(message) is PreVoteAnswer else _encoder.encode(message)
 
 
-def encode_extended(message: msgspec.Struct, released: int) -> bytes:
-    """Encode a tagged message that has gained fields. While those are empty, it keeps its first `released` only."""
+def encode_extended(message: msgspec.Struct, required: int) -> bytes:
+    """Encode a tagged message. While the fields after the first `required` ones are empty, it leaves them out."""
     values = msgspec.structs.astuple(message)
-    if any(values[released:]):
+    if any(values[required:]):
         return _encoder.encode(message)
-    return _encoder.encode((message.__struct_config__.tag, *values[:released]))  # An array omits no default.
+    return _encoder.encode((message.__struct_config__.tag, *values[:required]))  # An array omits no default.
 
 
 def encode_change(change: ConfigurationChange) -> bytes:

@@ -87,19 +87,6 @@ def test_all_nodes_yield_to_a_majority_that_is_ready_or_sooner(age_s, wait_s, yi
     assert Node(offer={"age_ns": age_s * SECOND}).offers.is_sooner_than(wait_s * SECOND, NOW_NS) == yields
 
 
-@pytest.mark.parametrize(
-    ("offer", "declined"),
-    [
-        ({}, False),
-        ({"silent_ns": None}, True),
-        ({"silent_ns": None, "age_ns": 0}, False),
-        ({"silent_ns": None, "cover": None}, False),
-    ],
-)
-def test_only_version_1_3_is_declined_and_only_for_a_majority_well_into_its_wait(offer, declined):
-    assert Node(offer=offer).offers.must_decline(PEER, NOW_NS) == declined
-
-
 @pytest.mark.parametrize("restarted", [False, True])
 def test_a_restarted_proposer_is_not_judged_by_its_predecessors_offer(restarted):
     node, third = Node(), peer("node-3", incarnation=features.in_directory(0, 3))

@@ -19,10 +19,6 @@ def fitness(left_s=DAY_S, *, clock=False, tokens=False, disk=False):
     return Fitness(clock, left_s * 1_000, tokens, not tokens, disk)
 
 
-def older(**faults):
-    return fitness(math.inf, **faults)
-
-
 def decide(own, *others):
     """Return the position of the successor and the cause, or None."""
     successors = dict(enumerate(others))
@@ -40,9 +36,6 @@ def decide(own, *others):
         (fitness(0), [fitness(15), fitness(50)], (1, "certificate")),
         (fitness(0), [fitness(clock=True)], None),
         (fitness(0), [fitness(disk=True)], (0, "certificate")),
-        (fitness(0), [older(), fitness()], (1, "certificate")),
-        (fitness(0), [fitness(disk=True), older()], (1, "certificate")),
-        (fitness(0), [older(disk=True), older(tokens=True)], None),
         (fitness(clock=True), [fitness(0, tokens=True, disk=True)], (0, "clock")),
         (fitness(clock=True), [fitness(0), fitness(disk=True), fitness(tokens=True)], (2, "clock")),
         (fitness(disk=True), [fitness(0), fitness(31), fitness(tokens=True), fitness(clock=True)], None),
@@ -50,24 +43,20 @@ def decide(own, *others):
         (fitness(0, disk=True), [fitness(0)], (0, "disk")),
         (fitness(disk=True), [Fitness(tokens_confirmed=False)], (0, "disk")),
         (fitness(tokens=True), [Fitness(tokens_confirmed=False), fitness(disk=True)], None),
-        (fitness(tokens=True, disk=True), [older()], (0, "tokens")),
+        (fitness(tokens=True, disk=True), [fitness(math.inf)], (0, "tokens")),
     ],
 )
 def test_choice(own, others, expected):
     assert decide(own, *others) == expected
 
 
-def test_no_mix_of_faults_and_versions_passes_leadership_in_a_circle():
-    def hands_over(own, other):
-        seen = other if own.reports_certificate else other._replace(certificate_left_ms=math.inf)
-        return decide(own, seen)
-
+def test_no_mix_of_faults_passes_leadership_in_a_circle():
     flag, seconds = (False, True), (0, 5, 10, 19, 29, 30, 39, 59, 60, DAY_S, math.inf)
     mixes = [
         fitness(left_s, clock=clock, tokens=tokens, disk=disk)
         for left_s, clock, tokens, disk in product(seconds, flag, flag, flag)
     ]
-    moves = {own: [other for other in mixes if hands_over(own, other)] for own in mixes}
+    moves = {own: [other for other in mixes if decide(own, other)] for own in mixes}
     assert len(list(TopologicalSorter(moves).static_order())) == len(mixes)  # A circle raises CycleError.
 
 

@@ -152,7 +152,7 @@ class Workload:
         if type(error) is LockTimeout and call.kind != "unused key":
             return True
         if error.kind == "unsupported":
-            return bool(self._scenario.swarm.older_versions)
+            return False
         if isinstance(error, BrokerClosed):
             return self._app.closing
         self._scenario.reached["errors in outages"] += 1

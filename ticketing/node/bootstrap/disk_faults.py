@@ -16,7 +16,7 @@ REPORT_BYTES_MAX = 400
 class DiskFaults:
     """A node with a failed disk says so to its peers every second.
 
-    The payload of a DISK frame describes the fault in UTF-8. Older versions send none, and ignore it.
+    The payload of a DISK frame describes the fault in UTF-8.
     """
 
     def __init__(self, shell: Shell, peers: Peers) -> None:

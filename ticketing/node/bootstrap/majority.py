@@ -64,8 +64,7 @@ def plan_recovery(offers: Mapping[str, Offer], names: tuple[str, ...]) -> Plan |
 
 
 def _remaining_ns(offer: Offer, needed_ns: int) -> int:
-    silent_ns = offer.age_ns if offer.silent_ns is None else offer.silent_ns
-    return max(0, needed_ns - silent_ns, SILENCE_MIN_NS - offer.age_ns)
+    return max(0, needed_ns - offer.silent_ns, SILENCE_MIN_NS - offer.age_ns)
 
 
 class Offers:
@@ -130,16 +129,12 @@ class Offers:
         return not plan.remaining_ns or proposal_ns + STAGGER_NS < wait_ns
 
     def must_decline(self, proposer: LinkPeer, now_ns: int) -> bool:
-        """Return whether to decline a recovery by all nodes, because its proposer does not compare the two waits.
+        """Return whether to decline a recovery by all nodes, because a majority is well into its wait.
 
-        Version 1.3 relies on the other nodes to decline once a majority is well into its wait.
+        A proposer that exchanges offers compares the two waits itself.
         """
         offer, _ = self._received.get(proposer.place, (None, 0))
-        if (
-            offer is not None
-            and offer.incarnation == proposer.facts.incarnation
-            and offer.silent_ns is not None
-        ):
+        if offer is not None and offer.incarnation == proposer.facts.incarnation:
             return False
         plan = self.survey(now_ns)[0]
         return plan is not None and all(each.age_ns >= SILENCE_MIN_NS for each in plan.participants.values())

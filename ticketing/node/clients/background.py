@@ -186,8 +186,8 @@ class BackgroundWork:
     def _run_liveness_probes(self, now_ns: int) -> bool:
         """Probe one batch of sessions. Return whether more remain.
 
-        Up to 1.2.0, the Python and Rust libraries answer only a keep-alive that they read alone. So none is added to
-        a lone one, and the gaps grow until even a client that seldom reads finds just one.
+        A client need answer only a keep-alive that it reads alone. So none is added to a lone one, and the gaps grow
+        until even a client that seldom reads finds just one.
         """
         for _ in range(min(ANNOUNCE_SLICE, len(self._to_answer))):
             session = self._to_answer.popitem(last=False)[0]

@@ -148,6 +148,8 @@ class ClockGate:
         The same readings may be passed for both. The processing time then counts as network delay.
         """
         self.peer_reported(peer, probe.inside, received_ns)
+        if peer in self._peers:
+            self._peers[peer].reported_response_ms = probe.response_ms
         return ClockReply(
             probe.sent_ns, received_ns, received_wall_ns, now_ns, wall_ns, bool(self.source_synchronised)
         )
@@ -370,6 +372,23 @@ class ClockGate:
         """Return how long a peer usually takes to answer a probe, if that is known."""
         clock = self._peers.get(peer)
         return None if clock is None else clock.response_times.usual_ns(now_ns)
+
+    def response_times_ms(self, now_ns: int) -> dict[int, float]:
+        """Return each measured peer's response time. Until it has a usual one, its latest round trip stands in."""
+        times_ms = {}
+        for peer, clock in self._peers.items():
+            usual_ns = clock.response_times.usual_ns(now_ns)
+            if usual_ns is not None:
+                times_ms[peer] = usual_ns / MS
+            elif clock.sampled_ns is not None:
+                times_ms[peer] = clock.round_trip_ns / MS
+        return times_ms
+
+    def reported_times_ms(self, peer: int, now_ns: int) -> dict[int, float]:
+        """Return a peer's own `response_times_ms`, if it has reported them in the last 3 s."""
+        clock = self._peers.get(peer)
+        fresh = clock is not None and now_ns - clock.reported_ns <= SAMPLE_VALID_NS
+        return clock.reported_response_ms if clock is not None and fresh else {}
 
     def verdicts(self, now_ns: int, wall_ns: int) -> dict[int, ClockView]:
         """Return the status of every watched peer, by incarnation."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
 from ticketing.raft.messages import encode_extended
@@ -25,7 +27,8 @@ class ClockProbe(msgspec.Struct, frozen=True, array_like=True, tag=1):
     inside: bool | None = None
     """Whether the sender's clock gate is open, or None if it does not know yet."""
     faults: FaultReport | None = None
-    """Versions up to 1.4 omit and ignore this."""
+    response_ms: Annotated[dict[int, float], msgspec.Meta(max_length=32)] = {}
+    """Only to the leader: how long each peer takes to answer the sender, by incarnation. 1.10 omits and ignores it."""
 
 
 class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -39,7 +42,7 @@ class ClockReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Elapsed clock just before the reply is written."""
     replied_wall_ns: int
     synchronised: bool = False
-    """The sender's chrony check approves of its wall clock. Versions up to 1.2 omit and ignore this."""
+    """The sender's chrony check approves of its wall clock."""
 
 
 ClockMessage = ClockProbe | ClockReply

@@ -65,6 +65,7 @@ class PeerClock:
         "recheck_until_ns",
         "reported_inside",
         "reported_ns",
+        "reported_response_ms",
         "response_times",
         "round_trip_ns",
         "sampled_ns",
@@ -97,6 +98,8 @@ class PeerClock:
         self.reported_inside: bool | None = None
         """The gate state that the peer reported at `reported_ns`."""
         self.reported_ns = 0
+        self.reported_response_ms: dict[int, float] = {}
+        """The response times that the peer reported then."""
         self.steps = 0
         """The number of samples that contradicted their predecessor, which means that the wall clock stepped."""
         self.step_ns = 0

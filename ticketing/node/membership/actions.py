@@ -14,7 +14,7 @@ class Audit(NamedTuple):
     """The audit line of a decision."""
 
     event: str
-    """The line's id. It is a sentence, and commands up to 1.4 read it, so its wording must stay."""
+    """The line's id. It is a sentence, but scripts match it, so its wording must stay."""
     action: AuditAction
 
 

@@ -19,7 +19,7 @@ REPORT_EVERY_NS = SECOND
 
 
 class CertificateReport(msgspec.Struct, frozen=True, array_like=True):
-    """The payload of a CERTIFICATE frame. Versions up to 1.8 send none, and ignore it."""
+    """The payload of a CERTIFICATE frame."""
 
     ends_ms: int
     """The Unix time of the earliest expiry in the sender's chain, or 0 if the chain is invalid."""
@@ -37,7 +37,7 @@ class CertificateReports:
         self._own: CertificateReport | None = None
         self._next_report_ns = 0
         self._reports: dict[tuple[int, int], CertificateReport] = {}
-        """By process and not by member, because a member can resume in an older version."""
+        """By process and not by member, because a member can resume with another certificate."""
         self._logged: set[str] = set()
         """The peers whose lack of a valid certificate this leader has logged."""
 

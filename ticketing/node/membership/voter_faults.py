@@ -1,7 +1,7 @@
 """Collect the lasting faults of links, clocks and disks that the verdict depends on.
 
 Each member watches its own links and clock comparisons, and adds what is wrong to its clock probes. A healthy member
-adds nothing, and neither does a version up to 1.4, so that one counts as healthy unless another member says otherwise.
+adds nothing.
 """
 
 from __future__ import annotations

@@ -75,10 +75,19 @@ class ClockProbes:
             if self._peers.is_up(incarnation):
                 now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
                 probe = self._clock.probe(incarnation, now_ns, wall_ns, self._gate_state(now_ns, wall_ns))
-                probe = replace(probe, faults=self._faults.own)
+                probe = replace(
+                    probe, faults=self._faults.own, response_ms=self._times_for(incarnation, now_ns)
+                )
                 self._peers.send(incarnation, PeerKind.CLOCK, clock_messages.encode(probe))
             elif self._local.member_records and not self._is_member(incarnation):
                 self._clock.forget(incarnation)  # Nobody dials a removed node, so its exit is never seen.
+
+    def _times_for(self, incarnation: int, now_ns: int) -> dict[int, float]:
+        """Only a leader chooses a successor. Of three voters, the one nearest to it is also nearest to a majority."""
+        member = self._local.member
+        if member is None or member.raft.leader is None or len(member.raft.configuration.voters) <= 3:
+            return {}
+        return self._clock.response_times_ms(now_ns) if member.raft.leader.incarnation == incarnation else {}
 
     def _gate_state(self, now_ns: int, wall_ns: int) -> bool | None:
         member = self._local.member

@@ -22,14 +22,6 @@ MUTANTS = (
         "a successor is strictly fitter",
     ),
     Mutant(
-        "older-node-hands-back",
-        FITNESS,
-        " and not hands_back",
-        "",
-        "an expired leader and an older version with a failed disk pass the leadership back and forth",
-        "leadership stays",
-    ),
-    Mutant(
         "handover-only-after-expiry",
         FITNESS,
         "self.certificate_left_ms < EXPIRING_MS",
