@@ -3,6 +3,7 @@
 import pytest
 from sqlalchemy import URL
 
+from tests.fencing.tills import Till
 from tests.support import mysql
 from tests.support.mysql import mariadb_server, mysql_server
 from tests.support.postgres import USER, postgres
@@ -48,3 +49,15 @@ def real_mysql_url(mysql_server):
 def node():
     with TemporaryNode() as node:
         yield node
+
+
+@pytest.fixture
+def broker(node):
+    with node.broker() as broker:
+        yield broker
+
+
+@pytest.fixture
+def till(request):
+    database, driver = request.param
+    return Till(request.getfixturevalue(f"{database}_url"), driver)

@@ -19,7 +19,11 @@ from ticketing.fencing import (
     fenced_transaction,
     mysql,
 )
-from ticketing.fencing.marks import require_current
+from ticketing.fencing.marks import TABLE, Marks
+
+
+def marks(shared):
+    return Marks(["key"], 5, TABLE, None, shared)
 
 
 def raises(kind):
@@ -38,7 +42,7 @@ def raises(kind):
 )
 def test_a_mark_must_exist_and_not_exceed_the_token_and_a_writers_must_equal_it(row, raised, error):
     with raises(error):
-        require_current("key", 5, row, raised=raised)
+        marks(shared=False).require_current("key", row, raised=raised)
 
 
 @pytest.mark.parametrize("key", ["", b"key"])
@@ -70,7 +74,7 @@ def test_mysql_raises_only_a_writers_lower_mark_and_refuses_only_an_old_snapshot
 
     sent, unread = [], list(snapshots)
     with raises(error):
-        mysql.fence(execute, {"key": {}}, 5, "marks", shared=shared)
+        mysql.fence(execute, marks(shared=shared))
     assert (sent.count("UPDATE"), unread) == (updates, [])
 
 
@@ -86,7 +90,7 @@ def test_mysqls_overflow_means_a_stale_token(field):
         return (9,)
 
     with pytest.raises(StaleTokenError):
-        mysql.fence_fresh(execute, {"key": {"key": "6b6579", "token": 5}}, 5, "marks", shared=False)
+        mysql.fence_fresh(execute, marks(shared=False))
 
 
 @pytest.mark.parametrize("failure", [None, TimeoutError])
@@ -101,7 +105,7 @@ def test_a_mysql_reader_always_releases_its_named_lock(failure):
 
     sent = []
     with raises(failure):
-        mysql.fence_fresh(execute, {"key": {}}, 5, "marks", shared=True)
+        mysql.fence_fresh(execute, marks(shared=True))
     assert (sent[0], sent[-1]) == ("SELECT GET_LOCK", "SELECT RELEASE_LOCK")
 
 

@@ -26,7 +26,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session, declarative_base
 
 from tests.fencing.shops import BusinessError
-from tests.fencing.tills import TILLS, Till, done, enter
+from tests.fencing.tills import TILLS, done, enter, on
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.interrupts import Interrupted, Interrupter, arrives
 from tests.support.needs import quick_if_installed
@@ -40,13 +40,6 @@ from ticketing.fencing import (
     fenced_transaction_async,
     shield,
 )
-from ticketing.fencing.adapters import _asyncpg, _sqlalchemy
-
-
-def on(*tills):
-    cases = [pytest.param(till, marks=() if till[0] == "sqlite" else pytest.mark.slow) for till in tills]
-    return pytest.mark.parametrize("till", cases, indirect=True, ids="-".join)
-
 
 POSTGRESQL = [each for each in TILLS if each[0] == "postgresql"]
 GUARDED = [
@@ -55,18 +48,6 @@ GUARDED = [
 ]
 ASYNC = [each for each in TILLS if each[1].startswith("async")]
 ASYNC_POSTGRESQL = [each for each in ASYNC if each in POSTGRESQL]
-
-
-@pytest.fixture
-def till(request):
-    database, driver = request.param
-    return Till(request.getfixturevalue(f"{database}_url"), driver)
-
-
-@pytest.fixture
-def broker(node):
-    with node.broker() as broker:
-        yield broker
 
 
 def off_loop(function, *arguments):
@@ -166,32 +147,6 @@ def test_the_body_may_close_all_cursors_and_nest_a_block_but_not_replace_the_tra
     till.run(scenario)
 
 
-@on(("postgresql", "asyncpg"), ("postgresql", "async-session"))
-def test_the_block_works_without_the_private_state_of_its_driver(till, broker, monkeypatch):
-    for adapter in (_asyncpg, _sqlalchemy):
-        monkeypatch.setattr(adapter, "has_known_state", lambda _: False)
-    will_commit = _sqlalchemy._will_commit
-    monkeypatch.setattr(_sqlalchemy, "_will_commit", lambda _: will_commit(object()))
-
-    async def scenario():
-        with pytest.raises(BusinessError):
-            async with till.fenced(broker.lock("seat"), commit_guard=False):
-                await till.sell(1)
-                raise BusinessError
-        with pytest.raises(NoTransactionError):
-            async with till.fenced(broker.lock("seat"), commit_guard=False):
-                await till.sell(2)
-                with pytest.raises(Exception, match="missing"):
-                    await till.execute("SELECT * FROM missing")
-        await assert_usable(till, broker)
-        with pytest.raises(StaleTokenError):
-            async with till.fenced(FakeTicket("seat")):
-                pytest.fail("the body ran")
-        assert till.sold() == [99]
-
-    till.run(scenario)
-
-
 @quick_if_installed
 @on(*GUARDED, ("postgresql", "psycopg-autocommit"))
 @pytest.mark.parametrize("shared", [False, True])
@@ -212,30 +167,19 @@ def test_without_the_guard_there_is_no_cursor_and_a_commit_is_reported_afterward
 
 
 @on(("postgresql", "psycopg2-autocommit"))
-def test_psycopg2_with_autocommit_ignores_commit_by_default(till):
-    async def scenario():
-        async with till.fenced(FakeTicket()):
-            await till.sell(1)
-            till.connection.commit()
-            assert till.sold() == []
-        assert till.sold() == [1]
-
-    till.run(scenario)
-
-
-@on(("postgresql", "psycopg2-autocommit"))
-def test_psycopg2_with_autocommit_rolls_back_without_the_guard_and_keeps_its_session(till):
+@pytest.mark.parametrize("guard", [False, True])
+def test_psycopg2_with_autocommit_rolls_back_and_keeps_its_session(till, guard):
     async def scenario():
         db = till.connection
         db.set_session(isolation_level="SERIALIZABLE")
         for seat, callers_block in enumerate([db, contextlib.nullcontext()]):
             with callers_block:
                 with pytest.raises(NoTransactionError):
-                    async with till.fenced(FakeTicket(), commit_guard=False):
+                    async with till.fenced(FakeTicket(), commit_guard=guard):
                         await till.sell(8)
                         db.rollback()
                         await till.sell(9)
-                async with till.fenced(FakeTicket(), commit_guard=False):
+                async with till.fenced(FakeTicket(), commit_guard=guard):
                     await till.sell(seat)
         await till.execute(
             "INSERT INTO sold SELECT 2 WHERE current_setting('transaction_isolation') = 'serializable'"
@@ -502,14 +446,14 @@ def test_a_session_flushes_inside_the_block_and_refuses_an_outer_transaction(til
 # --- Faults
 
 FROZEN_HOLDER = """
-import os, signal, sys
+import math, os, signal, sys
 from sqlalchemy import create_engine
 from ticketing import LeaseLost, TicketBroker
 from ticketing.fencing import fenced_transaction
 
 with TicketBroker.from_config(sys.argv[1]) as broker, create_engine(sys.argv[2]).connect() as db:
     try:
-        with fenced_transaction(broker.lock("seat", lease=2), db):
+        with fenced_transaction(broker.lock("seat", lease=2), db, idle_timeout=math.inf):
             db.exec_driver_sql("INSERT INTO sold VALUES (1)")
             print("selling", flush=True)
             os.kill(os.getpid(), signal.SIGSTOP)

@@ -1,21 +1,18 @@
-"""The block renews what a SQLAlchemy session loaded before the lock, or warns that it cannot."""
+"""The block refuses what a SQLAlchemy session loaded before the lock, or rereads or keeps it as the caller chooses."""
 
 import enum
-import uuid
-from datetime import UTC, datetime
+from contextlib import nullcontext
 from decimal import Decimal
 
 import pytest
 from sqlalchemy import (
     JSON,
     Column,
-    DateTime,
     Enum,
     ForeignKey,
     Integer,
     Numeric,
     Text,
-    Uuid,
     event,
     inspect,
     literal,
@@ -94,10 +91,9 @@ class Price(Base):
 class Order(Base):
     __tablename__ = "orders"
     id = Column(Integer, primary_key=True)
-    expires = Column(DateTime)
     price = Column(Numeric(8, 2))
     status = Column(Enum(enum.Enum("Status", "pending paid")))
-    cart = Column(Text().with_variant(Uuid, "postgresql"))
+    details = Column(JSON)
 
 
 def only(name):
@@ -108,8 +104,7 @@ def only(name):
 @pytest.fixture(
     params=["sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mysql"))]
 )
-def db(request, monkeypatch):
-    monkeypatch.setattr(_loaded_objects, "_warned", set())
+def db(request):
     with Session(
         new_engine(request.getfixturevalue(f"{request.param}_url")), expire_on_commit=False
     ) as session:
@@ -132,6 +127,24 @@ def block(db, reread=True):
     return fenced_transaction(FakeTicket(), db, reread=reread)
 
 
+@only("sqlite")
+def test_a_session_with_old_values_is_refused_before_the_lock_and_each_choice_works(db):
+    with block(db, None):  # It has no objects yet.
+        seat = db.get(Seat, 1)
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    ticket = FakeTicket()
+    with pytest.raises(ValueError, match=r"of Seat .*connect=.*reread=True.*reread=False"):
+        fenced_transaction(ticket, db).__enter__()
+    assert not ticket.released
+    with block(db, reread=False):
+        assert seat.buyer_id is None
+    with block(db, reread=True):
+        assert seat.buyer_id == 1
+    db.expire_all()  # A commit does this by default.
+    with block(db, None):
+        assert seat.buyer_id == 1
+
+
 def test_loaded_columns_and_references_are_renewed_and_the_rest_is_kept(db, caplog):
     seat = db.get(Seat, 1, options=[joinedload(Seat.buyer), with_expression(Seat.rank, literal(7))])
     box = db.get(Box, 2)
@@ -149,11 +162,13 @@ async def test_asyncio_code_reads_the_new_value_without_a_query(db):
     drivers = {"sqlite": "sqlite+aiosqlite", "postgresql": "postgresql+asyncpg", "mysql": "mysql+aiomysql"}
     engine = new_engine(db.bind.url, drivers[db.bind.name], create=create_async_engine)
     async with AsyncSession(engine, expire_on_commit=False) as session:
-        seat = await session.get(Seat, 1)
+        seat, box = await session.get(Seat, 1), await session.get(Box, 2)
+        buyer = await session.get(Buyer, 1, options=[selectinload(Buyer.seats)])
         await session.commit()
-        last_holder(db, "UPDATE seat SET buyer_id = 1")
-        async with fenced_transaction_async(FakeTicket(), session):
-            assert seat.buyer_id == 1
+        last_holder(db, "DELETE FROM box", "DELETE FROM seat WHERE id = 2", "UPDATE seat SET buyer_id = 1")
+        async with fenced_transaction_async(FakeTicket(), session, reread=True):
+            assert (seat.buyer_id, buyer.seats, await session.get(Box, box.id)) == (1, [seat], None)
+        assert (seat.buyer_id, buyer.seats) == (1, [seat])
 
 
 def test_every_object_of_every_batch_is_renewed(db, monkeypatch):
@@ -173,70 +188,17 @@ def test_a_batch_costs_one_query_and_an_expired_object_none(db):
         assert [each.units for each in stock] == [5] * 500 + [4]
     db.expire_all()
     with block(db):
-        assert sorted(each.is_column_load for each in sent) == [False, False, True]
+        assert len(sent) == 2
 
 
-def test_a_deleted_row_is_not_found_and_a_write_to_it_fails(db):
+def test_a_deleted_row_is_not_found_and_its_object_can_be_neither_read_nor_written(db):
     seat = db.get(Seat, 1)
     last_holder(db, "DELETE FROM seat WHERE id = 1")
-    with block(db):
-        assert db.get(Seat, 1) is None
-        assert (seat.kind, seat.buyer) == ("seat", None)
-    with pytest.raises(StaleDataError), block(db):
-        seat.buyer_id = 1
-
-
-@pytest.mark.parametrize(
-    "expire",
-    [
-        lambda db, _: db.expire_all(),
-        lambda db, seat: db.expire(seat),
-        lambda db, seat: db.expire(seat, attribute_names=["buyer_id"]),
-    ],
-    ids=["session", "object", "attribute"],
-)
-def test_a_deleted_row_that_the_body_expires_has_no_old_value(db, expire):
-    seat, buyer = db.get(Seat, 1), db.get(Buyer, 1)
-    last_holder(db, "DELETE FROM seat WHERE id = 1")
-    with block(db):
-        db.expire(buyer)
-        assert db.get(Seat, 1) is None
-        expire(db, seat)
+    with pytest.raises(StaleDataError), block(db):  # noqa: PT012
+        assert db.get(Seat, seat.id) is None
         with pytest.raises(ObjectDeletedError):
             _ = seat.buyer_id
-        assert db.get(Seat, 1) is None
-    assert db.expire.__func__ is Session.expire
-
-
-@pytest.mark.parametrize(
-    "reload",
-    [
-        lambda db, seat: db.refresh(seat),
-        lambda db, _: db.get(Seat, 1),
-        lambda db, _: db.get(Seat, 1, populate_existing=True),
-    ],
-    ids=["refresh", "get", "populate_existing"],
-)
-def test_a_deleted_row_that_the_body_inserts_again_keeps_its_object(db, reload):
-    seat = db.get(Seat, 1)
-    last_holder(db, "CREATE TABLE sold AS SELECT * FROM seat WHERE id = 1")
-    last_holder(db, "UPDATE sold SET buyer_id = 1")
-    last_holder(db, "DELETE FROM seat WHERE id = 1")
-    with block(db):
-        db.execute(text("INSERT INTO seat SELECT * FROM sold"))
-        reload(db, seat)
-        assert seat.buyer_id == 1
-        seat.buyer_id = None
-        assert db.get(Seat, 1) is seat
-        assert db.scalars(select(Seat.buyer_id).filter_by(id=1)).all() == [None]
-
-
-def test_merging_the_object_of_a_deleted_row_does_not_insert_it(db):
-    seat = db.get(Seat, 1)
-    last_holder(db, "DELETE FROM seat WHERE id = 1")
-    with block(db):
-        assert db.merge(seat) is seat
-    assert db.scalar(select(Seat.id).filter_by(id=1)) is None
+        seat.buyer_id = 1
 
 
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.LegacyAPIWarning")
@@ -246,18 +208,8 @@ def test_a_new_object_can_replace_a_deleted_row_that_get_did_not_find(db, legacy
     last_holder(db, "DELETE FROM stock")
     with block(db):
         assert (db.query(Stock).get((1, 1)) if legacy else db.get(Stock, (1, 1))) is None
-        db.add(Stock(hall=1, night=1, units=old.units + 1))
+        db.add(Stock(hall=1, night=1, units=old.night + 5))
     assert db.scalar(select(Stock.units)) == 6
-
-
-def test_a_deleted_row_that_the_body_expunges_stays_out_of_the_session(db):
-    seat = db.get(Seat, 1)
-    last_holder(db, "DELETE FROM seat WHERE id = 1")
-    with block(db):
-        assert db.get(Seat, 1) is None
-        db.expunge_all()
-    assert inspect(seat).detached
-    assert db.get(Seat, 1) is None
 
 
 def test_a_row_that_a_filter_hides_is_renewed(db):
@@ -272,70 +224,34 @@ def test_a_row_that_a_filter_hides_is_renewed(db):
         assert (db.get(Seat, 1), seat.buyer_id) == (seat, 1)
 
 
-def test_a_collection_gets_one_warning_whose_cure_works(db, caplog):
+def test_no_collection_or_json_value_stays_outdated(db):
+    db.add(order := Order(details={}))
     buyer = db.get(Buyer, 1, options=[selectinload(Buyer.seats)])
-    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    last_holder(db, "UPDATE seat SET buyer_id = 1", """UPDATE orders SET details = '{"sold": true}'""")
     with block(db):
-        assert buyer.seats == []
-    with block(db):
-        db.refresh(buyer, ["seats"])
-        assert len(buyer.seats) == 2
-    (warning,) = caplog.messages
-    assert warning.startswith("Buyer.seats was loaded before the lock")
-    assert "session.refresh" in warning
+        assert (len(buyer.seats), order.details) == (2, {"sold": True})
 
 
-def test_a_versioned_object_keeps_its_check(db, caplog):
+@pytest.mark.parametrize("change", ["UPDATE price SET cents = 20, version = 2", "DELETE FROM price"])
+def test_an_outdated_version_fails_the_block_and_a_current_one_does_not(db, change):
     price = db.get(Price, 1)
-    last_holder(db, "UPDATE price SET cents = 20, version = 2")
-    with pytest.raises(StaleDataError), block(db):
+    db.commit()
+    with block(db):
         price.cents += 1
-    assert "Price.cents was loaded before the lock" in caplog.text
-
-
-def test_an_object_that_cannot_be_reread_does_not_fail_the_sale(db, caplog):
-    price = db.get(Price, 1)
-    last_holder(db, "DROP TABLE price")
-    with block(db):
-        db.add(Buyer(id=price.cents))
-    assert db.scalar(text("SELECT max(id) FROM buyer")) == 10
-    assert "Price was loaded before the lock" in caplog.text
+    last_holder(db, change.replace("= 2", "= 3"))
+    with pytest.raises(StaleDataError, match=r"Price \(1,\)"), block(db):
+        pytest.fail("the body ran")
 
 
 @only("sqlite")
-@pytest.mark.parametrize(("reread", "units", "warnings"), [(None, 4, 2), (True, 4, 0), (False, 5, 0)])
-def test_the_caller_chooses_the_reread_or_is_warned_once(db, caplog, reread, units, warnings):
-    db.add_all(stock := [Stock(hall=1, night=night, units=5) for night in range(200)])
-    last_holder(db, "UPDATE stock SET units = 4 WHERE night < 2")
-    sent = []
-    event.listen(db, "do_orm_execute", sent.append)
-    for _ in range(2):
-        with block(db, reread):
-            assert stock[0].units == units
-    assert (len(caplog.messages), bool(sent)) == (warnings, reread is not False)
-    for text_, subject in zip(caplog.messages, ["all 200 objects", "replaced Stock.units"], strict=False):
-        assert all(part in text_ for part in (subject, "reread=True", "reread=False"))
-
-
-def test_a_value_in_another_form_is_not_a_change(db, caplog):
-    values = {"expires": datetime.now(UTC), "price": 19.99, "status": "pending", "cart": str(uuid.uuid4())}
-    if db.bind.name == "postgresql":
-        db.execute(text("SET TIME ZONE 'UTC'"))
-    db.add(order := Order(**values))
-    db.commit()
-    with block(db, None):
-        assert {name: getattr(order, name) for name in values} == values
-    kept = [name for name in values if name != "cart" or db.bind.name == "postgresql"]
-    assert len(caplog.messages) == len(kept)
-    assert all(f"kept your value of Order.{name}," in caplog.text for name in kept)
-    cart = uuid.uuid4()
-    last_holder(
-        db,
-        f"UPDATE orders SET expires = '2001-01-01 00:00:00', price = 19.98, status = 'paid', cart = '{cart}'",
-    )
-    with block(db, None):
-        assert (order.expires.year, order.price, order.status.name) == (2001, Decimal("19.98"), "paid")
-        assert str(order.cart) == str(cart)
+@pytest.mark.parametrize("units", [5, 4])
+def test_an_unflushed_change_is_kept_unless_its_old_value_is_outdated(db, units):
+    db.add(stock := Stock(hall=1, night=1, units=5))
+    last_holder(db, f"UPDATE stock SET units = {units}")
+    event.listen(db, "after_begin", lambda *_: setattr(stock, "units", stock.units - 2), once=True)
+    with pytest.raises(StaleDataError) if units == 4 else nullcontext(), block(db):
+        assert stock.units == 3
+    assert db.scalar(select(Stock.units)) == (4 if units == 4 else 3)
 
 
 def test_a_chosen_reread_gives_each_value_the_databases_form(db, caplog):
@@ -390,7 +306,7 @@ def test_a_later_holder_between_the_reread_and_the_sale_stops_the_body(db):
 
 @only("mysql")
 @pytest.mark.parametrize("cause", ["a shared lock", "a hook"])
-def test_a_snapshot_that_must_stay_gets_a_warning_and_nothing_commits_early(db, caplog, cause):
+def test_a_reread_whose_snapshot_would_stay_is_refused_and_nothing_commits_early(db, cause):
     buyer = db.get(Buyer, 1)
     db.commit()
     if cause == "a hook":
@@ -398,44 +314,21 @@ def test_a_snapshot_that_must_stay_gets_a_warning_and_nothing_commits_early(db, 
             db, "after_begin", lambda *call: call[2].execute(text("UPDATE price SET cents = 0")), once=True
         )
     with (
-        pytest.raises(LookupError),
+        pytest.raises(ValueError, match="use READ COMMITTED"),
         fenced_transaction(FakeTicket(shared=cause != "a hook"), db, reread=True),
     ):
-        raise LookupError(buyer)
-    (warning,) = caplog.messages
-    assert cause in warning
+        pytest.fail(f"the body ran for {buyer}")
     assert db.scalar(select(Price.cents)) == 10
-
-
-@only("sqlite")
-def test_a_write_to_a_deleted_rows_object_is_not_dropped_once_its_key_is_taken(db):
-    db.add(old := Stock(hall=1, night=1, units=5))
-    last_holder(db, "DELETE FROM stock")
-    with block(db):
-        assert db.get(Stock, (1, 1)) is None
-        db.add(new := Stock(hall=1, night=1, units=6))
-        db.flush()
-        old.units = new.units + 1
-    assert db.scalar(select(Stock.units)) == 7
-
-
-@only("sqlite")
-def test_an_object_of_another_engine_gets_a_warning(db, caplog):
-    db.bind_mapper(Seat, new_engine(db.bind.url))
-    seat = db.get(Seat, 1)
-    last_holder(db, "UPDATE seat SET buyer_id = 1")
-    with block(db):
-        assert seat.buyer_id is None
-    assert "it belongs to another engine" in caplog.text
 
 
 @only("sqlite")
 def test_ctrl_c_during_a_refresh_stops_the_block(db):
     @event.listens_for(db, "do_orm_execute")
-    def interrupt(call):
-        if call.is_column_load:
+    def interrupt(_call):
+        if seat:
             raise KeyboardInterrupt
 
+    seat = None
     seat = db.get(Seat, 1)
     last_holder(db, "UPDATE seat SET buyer_id = 1")
     with pytest.raises(KeyboardInterrupt), block(db):

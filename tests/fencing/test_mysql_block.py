@@ -3,6 +3,7 @@
 # ruff: noqa: PT012 - the block under test has several statements
 
 import gc
+import math
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
@@ -21,6 +22,7 @@ from ticketing.fencing import (
     StaleSnapshotError,
     StaleTokenError,
     advance_mark,
+    advance_marks,
     fenced_transaction,
     mysql,
 )
@@ -47,12 +49,12 @@ def engine(real_mysql_url):
 @pytest.mark.parametrize(
     ("driver", "borrowed", "own", "added", "added_on_mysql_with_the_limit"),
     [
-        ("pymysql-autocommit", False, 2, 3, 5),
-        ("pymysql-autocommit", True, 2, 3, 5),
+        ("pymysql-autocommit", False, 2, 4, 5),
+        ("pymysql-autocommit", True, 2, 4, 5),
         ("django", False, 3, 3, 5),
         ("sqlalchemy", False, 1, 4, 5),
         ("pymysql", True, 1, 4, 5),
-        ("django-manual", False, 3, 5, 6),
+        ("django-manual", False, 3, 5, 7),
         ("pymysql", False, 1, 5, 7),
     ],
 )
@@ -66,19 +68,20 @@ def test_round_trips(url, request, monkeypatch, driver, borrowed, own, added, ad
         (db := till.connection).commit()
         source = {"connect": lambda: nullcontext(db)} if borrowed else {"connection": db}
         monkeypatch.setattr(pymysql.Connection, "_execute_command", count)
-        for token, idle_timeout in (1, None), (1, None), (2, None), (3, 60):
+        for token, idle_timeout in (1, math.inf), (1, math.inf), (2, 60), (3, None):
             sent.clear()
             with fenced_transaction(FakeTicket(token=token), idle_timeout=idle_timeout, **source):
                 pass
-            assert len(sent) == own + (with_the_limit if idle_timeout else added), sent
+            assert len(sent) == own + (added if idle_timeout == math.inf else with_the_limit), sent
 
-    with_the_limit = added_on_mysql_with_the_limit if "mysql_server" in request.fixturenames else added + 2
+    on_mariadb = added + (1 if "autocommit" in driver else 2)  # One statement restores both settings.
+    with_the_limit = added_on_mysql_with_the_limit if "mysql_server" in request.fixturenames else on_mariadb
     till, send, sent = Till(url, driver), pymysql.Connection._execute_command, []
     till.run(scenario)
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
-@pytest.mark.parametrize("idle_timeout", [None, 60])
+@pytest.mark.parametrize("idle_timeout", [math.inf, 60])
 def test_a_borrowed_connections_open_transaction_is_refused_and_left_alone(url, autocommit, idle_timeout):
     def block():
         return fenced_transaction(FakeTicket(), connect=lambda: nullcontext(db), idle_timeout=idle_timeout)
@@ -99,7 +102,7 @@ def test_a_borrowed_connections_open_transaction_is_refused_and_left_alone(url, 
             execute(RECORD_LIMIT.replace("@@wait_timeout", "@@wait_timeout + 1"))
         execute(RECORD_LIMIT)
         db.commit()
-    assert till.sold() == ([1, 61, 777] if idle_timeout else [1, 777, 778])
+    assert till.sold() == ([1, 61, 777] if idle_timeout == 60 else [1, 777, 778])
 
 
 def test_a_session_whose_begin_hook_used_a_table_still_gets_the_limit(engine):
@@ -163,7 +166,7 @@ def test_a_snapshot_that_a_begin_hook_opened_is_still_checked(url):
             pytest.fail("the body ran")
 
 
-@pytest.mark.parametrize("idle_timeout", [None, 60])
+@pytest.mark.parametrize("idle_timeout", [math.inf, 60])
 def test_a_begin_hook_can_make_a_read_only_session_write(url, idle_timeout):
     till = Till(url, "sqlalchemy")
     options = {"init_command": "SET SESSION TRANSACTION READ ONLY", "ssl_disabled": True}
@@ -196,6 +199,25 @@ def test_sqlalchemy_with_autocommit_is_refused_before_the_body(url):
     engine = new_engine(url, autocommit=True)
     with pytest.raises(NoTransactionError), fenced_transaction(FakeTicket(), connect=engine.connect):
         pytest.fail("the body ran")
+
+
+def test_a_reconnect_just_before_the_commit_fails_the_block(url):
+    class Reconnecting(pymysql.Connection):
+        def query(self, sql, *arguments, **options):
+            if sql == "COMMIT":
+                self.close()
+                self.connect()
+            return super().query(sql, *arguments, **options)
+
+    till = Till(url, "pymysql")
+    with open_pymysql(url, autocommit=True) as (db, execute):
+        db.__class__ = Reconnecting
+        with (
+            pytest.raises(NoTransactionError, match="none of its writes"),
+            fenced_transaction(FakeTicket(), db),
+        ):
+            execute("INSERT INTO sold VALUES (1)")
+    assert till.sold() == []
 
 
 def test_a_write_after_a_caught_deadlock_is_not_stored(url):
@@ -268,7 +290,7 @@ def test_a_connection_that_keeps_the_limit_is_replaced_and_the_sale_stands(
     real_mysql_url, monkeypatch, driver
 ):
     async def scenario():
-        for idle_timeout in (60, None):
+        for idle_timeout in (60, math.inf):
             async with till.fenced(FakeTicket(), idle_timeout=idle_timeout):
                 await till.execute(RECORD_LIMIT)
 
@@ -281,12 +303,19 @@ def test_a_connection_that_keeps_the_limit_is_replaced_and_the_sale_stands(
 def test_the_limit_is_refused_where_nothing_can_restore_it(engine):
     with engine.begin() as db, pytest.raises(ValueError, match="cannot apply idle_timeout"):
         advance_mark(db, "key", 1, idle_timeout=60)
-    with (
-        Session(engine, twophase=True) as db,
-        pytest.raises(ValueError, match="cannot apply idle_timeout"),
-        fenced_transaction(FakeTicket(), db, idle_timeout=60),
-    ):
-        pytest.fail("the body ran")
+    with engine.begin() as db:
+        advance_marks(db, FakeTicket())
+        assert db.scalar(LIMIT) == 777
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_two_phase_session_gets_the_limit_and_gives_it_back(engine, fails):
+    with Session(engine, twophase=True) as db, suppress(BusinessError), fenced_transaction(FakeTicket(), db):
+        db.execute(text(RECORD_LIMIT))
+        if fails:
+            raise BusinessError
+    with engine.connect() as db:
+        assert (db.scalar(text("SELECT seat FROM sold")), db.scalar(LIMIT)) == (None if fails else 30, 777)
 
 
 @pytest.mark.parametrize("driver", OPENERS["mysql"])
@@ -294,14 +323,14 @@ def test_mariadbs_own_limits_are_replaced_and_restored(mysql_url, driver):
     names = [f"@@idle_{kind}transaction_timeout" for kind in ("", "write_", "readonly_")]
 
     async def scenario():
-        async with till.fenced(FakeTicket()):
+        async with till.fenced(FakeTicket(), idle_timeout=math.inf):
             await till.execute("SET {} = 0, {} = 701, {} = 702".format(*names))
         async with till.fenced(FakeTicket(), idle_timeout=60):
             await till.sell(" + ".join(names))
         with suppress(BusinessError):
             async with till.fenced(FakeTicket(), idle_timeout=60):
                 raise BusinessError
-        async with till.fenced(FakeTicket()):
+        async with till.fenced(FakeTicket(), idle_timeout=math.inf):
             for name in names:
                 await till.sell(name)
 

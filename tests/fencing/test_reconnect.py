@@ -148,7 +148,7 @@ def close_after_a_lost_connection(url, name, pooled):
         driver, pool = till.connection, []
         if pooled:
             driver.close = lambda: pool.append(driver)
-        with pytest.raises(NoTransactionError):
+        with pytest.raises(driver.OperationalError):
             async with till.fenced(FakeTicket(), idle_timeout=60):
                 till.outside(f"KILL {driver.thread_id()}")
         pool.clear()

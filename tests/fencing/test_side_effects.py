@@ -9,6 +9,7 @@ from sqlalchemy import JSON, Column, Integer, Text, event, select, text
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import Session, declarative_base
 from sqlalchemy.orm.attributes import flag_modified
+from sqlalchemy.orm.exc import StaleDataError
 from sqlalchemy.pool import QueuePool
 
 from tests.fencing.shops import BusinessError, new_engine
@@ -24,12 +25,6 @@ class Cart(Base):
     owner = Column(Text)
     plain = Column(JSON)
     tracked = Column(MutableDict.as_mutable(JSON))
-
-
-@pytest.fixture
-def broker(node):
-    with node.broker() as broker:
-        yield broker
 
 
 @pytest.fixture
@@ -51,14 +46,23 @@ def on(*names):
 
 @on("sqlite")
 @pytest.mark.parametrize("column", ["plain", "tracked"])
-def test_a_change_in_place_before_the_block_is_kept(db, broker, caplog, column):
+def test_a_change_in_place_before_the_block_is_never_lost_in_silence(db, broker, column):
+    def add_seat(seat, *, early, reread):
+        db.refresh(cart)
+        db.commit()
+        if early:
+            getattr(cart, column)["seats"].append(seat)
+        with fenced_transaction(broker.lock("cart"), db, reread=reread):
+            if not early:
+                getattr(cart, column)["seats"].append(seat)
+            flag_modified(cart, column)
+
     cart = db.get(Cart, 1)
-    db.commit()
-    getattr(cart, column)["seats"].append(17)
-    with fenced_transaction(broker.lock("cart"), db):
-        flag_modified(cart, column)
-    assert db.scalar(select(getattr(Cart, column))) == {"seats": [17]}
-    assert f"Cart.{column} was loaded before the lock" in caplog.text
+    with pytest.raises(StaleDataError, match="make your change inside the block"):
+        add_seat(1, early=True, reread=True)
+    add_seat(2, early=False, reread=True)
+    add_seat(3, early=True, reread=False)
+    assert db.scalar(select(getattr(Cart, column))) == {"seats": [2, 3]}
 
 
 @on("sqlite", "postgresql", "mysql")
@@ -73,7 +77,7 @@ def test_an_error_in_an_open_savepoint_leaves_the_session_usable(db, broker, cap
 
 
 @on("postgresql")
-def test_a_row_that_only_the_bodys_tenant_can_see_stays_in_the_session(db, broker):
+def test_the_reread_finds_a_row_of_the_tenant_that_a_hook_sets(db, broker):
     cart = db.get(Cart, 1)
     db.connection().exec_driver_sql(
         "ALTER TABLE cart ENABLE ROW LEVEL SECURITY;"
@@ -81,15 +85,14 @@ def test_a_row_that_only_the_bodys_tenant_can_see_stays_in_the_session(db, broke
         "GRANT ALL ON SCHEMA public TO PUBLIC; GRANT ALL ON cart, ticketing_marks TO PUBLIC; SET ROLE pg_monitor"
     )
     db.commit()
-    with fenced_transaction(broker.lock("cart"), db):
-        db.execute(text("SET LOCAL shop.tenant = 'opera'"))
-        db.refresh(cart)
+    event.listen(db, "after_begin", lambda *call: call[2].exec_driver_sql("SET LOCAL shop.tenant = 'opera'"))
+    with fenced_transaction(broker.lock("cart"), db, reread=True):
         cart.owner = "anna"
         assert db.scalar(select(Cart.owner)) == "anna"
 
 
 @on("postgresql")
-def test_an_object_does_not_get_another_tenants_values(db, broker):
+def test_no_sale_rests_on_another_tenants_values(db, broker):
     tenant = text("SET LOCAL search_path = shop")
     db.execute(
         text("CREATE SCHEMA shop; CREATE TABLE shop.cart AS TABLE cart; UPDATE shop.cart SET owner = 'anna'")
@@ -97,8 +100,14 @@ def test_an_object_does_not_get_another_tenants_values(db, broker):
     db.execute(tenant)
     cart = db.get(Cart, 1, populate_existing=True)
     db.commit()
-    with fenced_transaction(broker.lock("cart"), db):
+    options = {"reread": True, "table": "public.ticketing_marks"}
+    with (
+        pytest.raises(ValueError, match="after_begin"),
+        fenced_transaction(broker.lock("cart"), db, **options),
+    ):
         db.execute(tenant)
+    event.listen(db, "after_begin", lambda *call: call[2].execute(tenant))
+    with fenced_transaction(broker.lock("cart"), db, **options):
         assert cart.owner == "anna"
 
 
@@ -106,7 +115,7 @@ def test_an_object_does_not_get_another_tenants_values(db, broker):
 def test_the_body_does_not_run_in_a_subtransaction(db, broker):
     cart = db.get(Cart, 1)
     db.commit()
-    with fenced_transaction(broker.lock(f"cart/{cart.id}"), db):
+    with fenced_transaction(broker.lock(f"cart/{cart.id}"), db, reread=True):
         assert db.scalar(text("SELECT pg_export_snapshot()"))
 
 

@@ -13,6 +13,7 @@ from inspect import isawaitable
 
 import asyncpg
 import psycopg
+import pytest
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
@@ -166,6 +167,12 @@ OPENERS = {
 TILLS = [(database, driver) for database, drivers in OPENERS.items() for driver in drivers]
 
 
+def on(*tills):
+    """Run a test with the fixture `till` for each pair of a database and a driver."""
+    cases = [pytest.param(till, marks=() if till[0] == "sqlite" else pytest.mark.slow) for till in tills]
+    return pytest.mark.parametrize("till", cases, indirect=True, ids="-".join)
+
+
 async def done(result):
     return await result if isawaitable(result) else result
 
@@ -196,7 +203,7 @@ class Till:
 
     def __init__(self, url, driver, openers=None):
         self.database, self.driver = url.get_backend_name(), driver
-        self._open = partial((openers or OPENERS[self.database])[driver], url)
+        self.open = partial((openers or OPENERS[self.database])[driver], url)
         self.engine = new_engine(url)
         with self.engine.begin() as connection:
             create_marks(connection)
@@ -206,12 +213,12 @@ class Till:
         """Run a coroutine function while the connection is open."""
 
         async def run_async():
-            async with self._open() as (self.connection, self._execute):
+            async with self.open() as (self.connection, self._execute):
                 await scenario()
 
         if self.driver.startswith("async"):
             return asyncio.run(run_async())
-        with self._open() as (self.connection, self._execute):
+        with self.open() as (self.connection, self._execute):
             return run_blocking(scenario())
 
     @asynccontextmanager

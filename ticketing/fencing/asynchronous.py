@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from ticketing.fencing.adapters import adapt_async
+from ticketing.fencing.adapters._base import Options
 from ticketing.fencing.marks import TABLE, Marks, TicketLike
 
 
 async def create_marks_async(connection: Any, *, table: str = TABLE) -> None:
     """Like `create_marks`, for any connection that `advance_mark_async` accepts."""
-    await adapt_async(connection, table).create_marks(table)
+    await adapt_async(connection, Options(table=table)).create_marks()
 
 
 async def advance_mark_async(
@@ -27,18 +28,22 @@ async def advance_mark_async(
         idle_timeout: As for `advance_mark`.
 
     """
-    await adapt_async(connection, table).fence(Marks([key], token, table, idle_timeout, shared=False))
+    await adapt_async(connection, Options(table=table)).fence(
+        Marks([key], token, table, idle_timeout, shared=False)
+    )
 
 
 async def check_mark_async(
     connection: Any, key: str, token: int, *, table: str = TABLE, idle_timeout: float | None = None
 ) -> None:
     """Like `check_mark`, for any connection that `advance_mark_async` accepts."""
-    await adapt_async(connection, table).fence(Marks([key], token, table, idle_timeout, shared=True))
+    await adapt_async(connection, Options(table=table)).fence(
+        Marks([key], token, table, idle_timeout, shared=True)
+    )
 
 
 async def advance_marks_async(
     connection: Any, ticket: TicketLike, *, table: str = TABLE, idle_timeout: float | None = None
 ) -> None:
     """Like `advance_marks`, for any connection that `advance_mark_async` accepts."""
-    await adapt_async(connection, table).fence(Marks.of(ticket, table, idle_timeout))
+    await adapt_async(connection, Options(table=table)).fence(Marks.of(ticket, table, idle_timeout))

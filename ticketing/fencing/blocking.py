@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ticketing.fencing.adapters import adapt
+from ticketing.fencing.adapters._base import Options
 from ticketing.fencing.marks import TABLE, Marks, TicketLike
 
 
@@ -21,7 +22,7 @@ def create_marks(connection: object, *, table: str = TABLE) -> None:
         TypeError: The driver or database is not supported.
 
     """
-    adapt(connection, table).create_marks(table)
+    adapt(connection, Options(table=table)).create_marks()
 
 
 def advance_mark(
@@ -39,8 +40,8 @@ def advance_mark(
         token: `ticket.token`.
         table: The marks table.
         idle_timeout: Seconds after which PostgreSQL or MariaDB ends the session if this transaction sends nothing.
-            Without it, a holder that freezes blocks later holders for as long as its connection lives. MariaDB keeps
-            the setting for the session. SQLite ignores it. At most 86,400.
+            Without a limit, a frozen holder blocks later ones, so prefer `advance_marks`, which knows the lease.
+            MariaDB keeps the setting for the session. SQLite ignores it. At most 86,400, or `math.inf` for none.
 
     Raises:
         StaleTokenError: A later holder has written. Roll back.
@@ -50,7 +51,7 @@ def advance_mark(
         TypeError: The driver or database is not supported.
 
     """
-    adapt(connection, table).fence(Marks([key], token, table, idle_timeout, shared=False))
+    adapt(connection, Options(table=table)).fence(Marks([key], token, table, idle_timeout, shared=False))
 
 
 def check_mark(
@@ -61,7 +62,7 @@ def check_mark(
     Call this first in a transaction that reads under a shared lock. It blocks writers of the key until that
     transaction finishes. It takes the arguments of `advance_mark`, and raises the same errors.
     """
-    adapt(connection, table).fence(Marks([key], token, table, idle_timeout, shared=True))
+    adapt(connection, Options(table=table)).fence(Marks([key], token, table, idle_timeout, shared=True))
 
 
 def advance_marks(
@@ -71,5 +72,7 @@ def advance_marks(
 
     For a reader's ticket it calls `check_mark`. It takes the same connections and raises the same errors. After an
     error, roll back to restore all the marks.
+
+    On PostgreSQL, the default `idle_timeout` is the ticket's lease, or the server's own limit if that is stricter.
     """
-    adapt(connection, table).fence(Marks.of(ticket, table, idle_timeout))
+    adapt(connection, Options(table=table)).fence(Marks.of(ticket, table, idle_timeout))

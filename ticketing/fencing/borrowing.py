@@ -1,27 +1,45 @@
-"""The connection that a block takes from `connect` after the grant, and gives back after the release has started.
+"""The connection that a block takes from `connect` after the grant, lends to its body, and gives back.
 
-The transaction has ended by then, so the pool's context manager cannot change the result. It neither suppresses the
-block's error nor adds one. It runs in the caller's task, where its context variables and cancel scopes belong.
+Invariant: each call through the handle either ends before the block commits or rolls back, or never starts. Otherwise
+a task that outlives the body could write without a mark, or into the transaction of the pool's next borrower.
+
+The pool gets the connection after the release has started, so its context manager neither suppresses the block's error
+nor adds one. It runs in the caller's task, where its context variables and cancel scopes belong.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
+from functools import cache, partial, partialmethod
 from inspect import iscoroutine
 from typing import Any
 
+from ticketing.fencing.adapters.drivers import is_a
 from ticketing.fencing.adapters.failures import log_unless_signal
+from ticketing.fencing.marks import NoTransactionError
 
-_NOT_RETURNED = (
-    "the fenced transaction has ended, but its connection could not be closed or returned to the pool"
-)
+_NOT_RETURNED = "the fenced transaction has ended, but its connection could not be closed or returned"
+_POLL_S = 0.001
+_HARMLESS = ("fetchone", "fetchmany", "fetchall", "close")
+"""A cursor keeps these methods, and its special ones, because they run no statement."""
+_SPECIAL = ("enter", "exit", "iter", "next", "contains", "aenter", "aexit", "aiter", "anext")
+_PSYCOPG2_STATEMENTS = ("execute", "executemany", "callproc", "copy_from", "copy_to", "copy_expert")
 
 
-class Borrower:
-    """Holds at most one connection."""
+class Loan:
+    """Lends one connection, and the cursors and prepared statements that come from it."""
 
-    _stack: Any = None
+    def __init__(self) -> None:
+        self.ended = False
+        """Whether the body has ended, so that every further call is refused."""
+        self._stack: Any = None
+        self._running: dict[object, object] = {}
+        """The thread or task of each call that has begun."""
 
     def take(self, connect: Callable[[], Any]) -> Any:
         """Open a blocking connection."""
@@ -35,25 +53,68 @@ class Borrower:
             _manager(connect(), "__aenter__", "async with", "pool.acquire")
         )
 
-    def give_back(self, error: BaseException | None) -> None:
-        """Close a blocking connection, or return it to its pool. `error` is the block's."""
+    def give_back(self, *, failed: bool) -> None:
+        """Close a blocking connection, or return it to its pool. With `failed`, pass on the current exception."""
         try:
             if self._stack is not None:
-                self._stack.__exit__(*_details(error))
+                self._stack.__exit__(*(sys.exc_info() if failed else (None, None, None)))
         except Exception as failure:
             log_unless_signal(_NOT_RETURNED, failure)
 
-    async def give_back_async(self, error: BaseException | None) -> None:
+    async def give_back_async(self, *, failed: bool) -> None:
         """Like `give_back`, for asyncio."""
         try:
             if self._stack is not None:
-                await self._stack.__aexit__(*_details(error))
+                await self._stack.__aexit__(*(sys.exc_info() if failed else (None, None, None)))
         except Exception as failure:
             log_unless_signal(_NOT_RETURNED, failure)
 
+    def lend(self, connection: Any) -> Any:
+        """Return the handle. SQLAlchemy's `Connection` needs none, because it is closed at the block's end."""
+        return connection if is_a(connection, "sqlalchemy", "Connection") else _Handle(connection, self)
 
-def _details(error: BaseException | None) -> tuple[object, object, object]:
-    return (None, None, None) if error is None else (type(error), error, error.__traceback__)
+    def settle(self) -> None:
+        """Wait for the calls that other threads have begun."""
+        while set(self._running.copy().values()) - {threading.get_ident()}:
+            time.sleep(_POLL_S)
+
+    async def settle_async(self) -> None:
+        """Wait for the calls that other tasks have begun."""
+        while set(self._running.copy().values()) - {asyncio.current_task()}:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+
+    def _begin(self, call: object, caller: object) -> None:
+        self._running[call] = caller
+        if self.ended:
+            raise NoTransactionError(
+                "cannot use the connection of a fenced transaction that has ended, because nothing would fence the"
+                " statement; finish all work inside the block, with a loop or a TaskGroup instead of asyncio.gather"
+            )
+
+    def call(self, method: Callable[..., Any], /, *arguments: object, **options: object) -> Any:
+        """Call a method of the driver, unless the loan has ended."""
+        call = object()
+        try:
+            self._begin(call, threading.get_ident())
+            result = method(*arguments, **options)
+        finally:
+            self._running.pop(call, None)
+        return self._await(result) if iscoroutine(result) else self._wrap(result)
+
+    async def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        try:
+            self._begin(coroutine, asyncio.current_task())
+            return self._wrap(await coroutine)
+        finally:
+            self._running.pop(coroutine, None)
+            coroutine.close()
+
+    def _wrap(self, result: Any) -> Any:
+        if is_a(result, "psycopg2.extensions", "cursor"):
+            result.ticketing_loan = self
+        elif hasattr(result.__class__, "executemany") and type(result) is not _Handle:
+            return _Handle(result, self)
+        return result
 
 
 def _manager(result: Any, entry: str, statement: str, example: str) -> Any:
@@ -65,3 +126,60 @@ def _manager(result: Any, entry: str, statement: str, example: str) -> Any:
         f"cannot connect: `{statement}` does not accept the {type(result).__name__} that connect returned;"
         f" pass a function such as {example}, engine.connect or a sessionmaker"
     )
+
+
+class _Handle:
+    """Passes everything on to a connection, a session, a cursor or a prepared statement."""
+
+    __slots__ = ("__weakref__", "_loan", "_target")
+
+    def __init__(self, target: Any, loan: Loan) -> None:
+        object.__setattr__(self, "_target", target)
+        object.__setattr__(self, "_loan", loan)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        return self._target.__class__
+
+    def __repr__(self) -> str:
+        return f"<lent {self._target!r}>"
+
+    def __setattr__(self, name: str, value: object) -> None:
+        self._loan.call(setattr, self._target, name, value)
+
+    def __getattr__(self, name: str) -> Any:
+        target, declared = self._target, getattr(self._target.__class__, name, None)
+        value = getattr(target, name)
+        if (
+            not callable(declared)
+            or isinstance(value, type)
+            or (name in _HARMLESS and hasattr(target, "fetchone"))
+        ):
+            return value
+        if name == "cursor" and is_a(target, "psycopg2.extensions", "connection"):
+            value = partial(_psycopg2_cursor, target)
+        return partial(self._loan.call, value)
+
+    def _special(self, name: str, *arguments: object) -> Any:
+        method = getattr(self._target, name)
+        return self._loan.call(method) if name.endswith("enter__") else method(*arguments)
+
+
+for _name in _SPECIAL:
+    setattr(_Handle, f"__{_name}__", partialmethod(_Handle._special, f"__{_name}__"))
+
+
+def _psycopg2_cursor(
+    connection: Any, name: object = None, cursor_factory: Any = None, *arguments: object, **options: object
+) -> Any:
+    """Return a real cursor, because psycopg2's helpers in C accept no stand-in."""
+    kind = cursor_factory or connection.cursor_factory or sys.modules["psycopg2.extensions"].cursor
+    return connection.cursor(name, _revocable(kind), *arguments, **options)
+
+
+@cache
+def _revocable(kind: Any) -> type:
+    def run(cursor: Any, name: str, /, *arguments: object, **options: object) -> Any:
+        return cursor.ticketing_loan.call(getattr(kind, name), cursor, *arguments, **options)
+
+    return type(kind.__name__, (kind,), {name: partialmethod(run, name) for name in _PSYCOPG2_STATEMENTS})

@@ -7,7 +7,7 @@ in the snapshot differs from the locked row, the snapshot is older than some hol
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 
 from ticketing.fencing.marks import (
@@ -15,9 +15,9 @@ from ticketing.fencing.marks import (
     MYSQL_RAISE,
     MYSQL_SNAPSHOT,
     Execute,
+    Marks,
     StaleSnapshotError,
     mark_statements,
-    require_current,
     require_transaction,
 )
 
@@ -29,9 +29,6 @@ _NOT_SUPPORTED = 1235
 _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
 _OUT_OF_RANGE = 1690
-_LOCK_WAIT_TIMEOUT = 1205
-_LOCK_TABLE_FULL = 1206
-_DEADLOCK = 1213
 _SERVER_GONE = 2006
 _SERVER_LOST = 2013
 _IDLE_TOO_LONG = 4031
@@ -71,13 +68,18 @@ def _each_limit(assignments_for: Callable[[str], str]) -> str:
     return f"{on_both} /*M! , {on_mariadb} */"
 
 
-def _shorten_limits(seconds: float) -> str:
-    """Return the assignments that save each limit in a user variable, and then set it to `seconds`, rounded up."""
+def _seconds(marks: Marks) -> int:
+    return math.ceil((marks.idle_ms or 0) / 1000)
+
+
+def _shorten_limits(marks: Marks) -> str:
+    """Return the assignments that save each limit in a user variable, and then set it."""
 
     def shorten_limit(limit: str) -> str:
+        # A limit of MariaDB that stays 0 leaves the decision to the next one, and at last to `wait_timeout`.
+        stricter = f"CAST(LEAST(@@session.{limit}, {_seconds(marks)}) AS UNSIGNED)"
         save = f"@ticketing_{limit} = @@session.{limit}"
-        shorten = f"SESSION {limit} = {math.ceil(seconds)}"
-        return f"{save}, {shorten}"
+        return f"{save}, SESSION {limit} = {stricter if marks.by_default else _seconds(marks)}"
 
     return _each_limit(shorten_limit)
 
@@ -114,28 +116,23 @@ def is_open(execute: Execute, *, mariadb: bool, after_hooks: bool = False) -> bo
     return False
 
 
-def may_have_rolled_back(error: Exception) -> bool:
-    """Whether InnoDB may have answered this error by rolling back the whole transaction."""
-    return _has_code(error, _DEADLOCK, _LOCK_WAIT_TIMEOUT, _LOCK_TABLE_FULL, _RECORD_CHANGED)
-
-
-def is_disconnect(error: Exception) -> bool:
+def is_disconnect(error: BaseException) -> bool:
     """Whether the connection is lost."""
     return _has_code(error, _SERVER_GONE, _SERVER_LOST, _IDLE_TOO_LONG)
 
 
-def shorten_wait_timeout(execute: Execute, seconds: float) -> None:
+def shorten_wait_timeout(execute: Execute, marks: Marks) -> None:
     """Make the server close this session when it is idle, whether or not it is in a transaction."""
-    execute(f"SET {_shorten_limits(seconds)}", {})
+    execute(f"SET {_shorten_limits(marks)}", {})
 
 
-def shorten_unless_open(execute: Execute, seconds: float) -> bool:
+def shorten_unless_open(execute: Execute, marks: Marks) -> bool:
     """Like `shorten_wait_timeout`, but only before a transaction has begun. Return whether the limit is set.
 
     One statement does both, because a SET that fails changes none of its variables.
     """
     try:
-        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_shorten_limits(seconds)}", {})
+        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_shorten_limits(marks)}", {})
     except Exception as error:
         if not _has_code(error, _IN_TRANSACTION, _WRONG_VALUE, _UNKNOWN_VARIABLE):
             raise
@@ -143,10 +140,10 @@ def shorten_unless_open(execute: Execute, seconds: float) -> bool:
     return True
 
 
-def limit_idle_time(execute: Execute, seconds: float) -> None:
+def limit_idle_time(execute: Execute, marks: Marks) -> None:
     """Make MariaDB end this session's idle transactions. Raise `ValueError` on MySQL, which has no such setting."""
     try:
-        execute(f"SET SESSION idle_transaction_timeout = {math.ceil(seconds)}", {})
+        execute(f"SET SESSION idle_transaction_timeout = {_seconds(marks)}", {})
     except Exception as error:
         if not _has_code(error, _UNKNOWN_VARIABLE):
             raise
@@ -156,60 +153,59 @@ def limit_idle_time(execute: Execute, seconds: float) -> None:
         ) from error
 
 
-def fence_fresh(
-    execute: Execute, marks: Mapping[str, dict[str, object]], token: int, table: str, *, shared: bool
-) -> None:
+def fence_fresh(execute: Execute, marks: Marks) -> None:
     """Like `fence`, in a transaction that has no snapshot yet. It opens none, and a writer needs one statement."""
+    each, table, shared = marks.parameters(MYSQL), marks.table, marks.shared
     statements = mark_statements(MYSQL, table, shared=shared)
     try:
         if not shared:
-            _advance(execute, marks, token, table)
+            _advance(execute, marks)
             return
-        for key, parameters in marks.items():
+        for key, parameters in each.items():
             with _in_turn(execute, table, parameters):
                 rows = [execute(statement, parameters) for statement in statements]
-            require_current(key, token, rows[-1], raised=False)
+            marks.require_current(key, rows[-1], raised=False)
     except Exception as error:
         if not _has_code(error, _RECORD_CHANGED):
             raise
-        raise _changed_record(execute, statements[-1], marks, token) from error
+        raise _changed_record(execute, statements[-1], marks) from error
 
 
-def _advance(execute: Execute, marks: Mapping[str, dict[str, object]], token: int, table: str) -> None:
+def _advance(execute: Execute, marks: Marks) -> None:
+    each, table = marks.parameters(MYSQL), marks.table
     lock, read = mark_statements(MYSQL, table, shared=False)
-    keys = {f"key{index}": parameters["key"] for index, parameters in enumerate(marks.values())}
+    keys = {f"key{index}": parameters["key"] for index, parameters in enumerate(each.values())}
     rows = ", ".join(f"(UNHEX(:{name}), :token)" for name in keys)
     try:
-        execute(_ADVANCE_OR_FAIL.format(table=table, rows=rows), {"token": token, **keys})
+        execute(_ADVANCE_OR_FAIL.format(table=table, rows=rows), {"token": marks.token, **keys})
     except Exception as error:
         if not _has_code(error, _OUT_OF_RANGE):
             raise
     else:
         return
     # Find the stale key. There may be none, because MariaDB's SIMULTANEOUS_ASSIGNMENT mode compares the old mark.
-    for key, parameters in marks.items():
+    for key, parameters in each.items():
         execute(lock, parameters)
         execute(f"{MYSQL_RAISE.format(table)} AND token < :token", parameters)
-        require_current(key, token, execute(read, parameters), raised=True)
+        marks.require_current(key, execute(read, parameters), raised=True)
 
 
-def fence(
-    execute: Execute, marks: Mapping[str, dict[str, object]], token: int, table: str, *, shared: bool
-) -> None:
-    """Lock and check each mark, given as its key and SQL parameters. A writer also raises them."""
+def fence(execute: Execute, marks: Marks) -> None:
+    """Lock and check each mark. A writer also raises them."""
+    each, table, shared = marks.parameters(MYSQL), marks.table, marks.shared
     statements = mark_statements(MYSQL, table, shared=shared)
 
     def in_snapshot(key: str) -> int | None:
-        row = execute(MYSQL_SNAPSHOT.format(table), marks[key])
+        row = execute(MYSQL_SNAPSHOT.format(table), each[key])
         return None if row is None else int(row[0])
 
     # These reads must not leave a snapshot of their own, which would precede the wait for the rows' locks. InnoDB
     # discards it at the rollback, if the transaction had touched no table before.
     execute("SAVEPOINT ticketing_probe", {})
-    seen = {key: in_snapshot(key) for key in marks}
+    seen = {key: in_snapshot(key) for key in each}
     require_transaction(_roll_back_probe(execute))
     current = {}
-    for key, parameters in marks.items():
+    for key, parameters in each.items():
         try:
             # A reader that sees its own insert must not queue behind those that wait for that row.
             with _in_turn(execute, table, parameters) if shared and seen[key] is None else nullcontext():
@@ -217,17 +213,17 @@ def fence(
         except Exception as error:
             if not _has_code(error, _RECORD_CHANGED):
                 raise
-            raise _changed_record(execute, statements[-1], {key: parameters}, token) from error
-        require_current(key, token, rows[-1], raised=False)
+            raise _changed_record(execute, statements[-1], marks._replace(keys=[key])) from error
+        marks.require_current(key, rows[-1], raised=False)
         current[key] = int(rows[-1][0])
     for key, mark in current.items():
         # A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
         if mark != (seen[key] or 0) and mark != (in_snapshot(key) or 0):
             raise _stale_snapshot(key, mark)
-        if mark < token and not shared:
-            execute(MYSQL_RAISE.format(table), marks[key])
+        if mark < marks.token and not shared:
+            execute(MYSQL_RAISE.format(table), each[key])
             # Without strict mode, a column that is too narrow stores a smaller value in silence.
-            require_current(key, token, execute(statements[-1], marks[key]), raised=True)
+            marks.require_current(key, execute(statements[-1], each[key]), raised=True)
 
 
 @contextmanager
@@ -257,16 +253,16 @@ def _in_turn(execute: Execute, table: str, parameters: dict[str, object]) -> Ite
     call(f"RELEASE_LOCK({name})")
 
 
-def _changed_record(
-    execute: Execute, read: str, marks: Mapping[str, dict[str, object]], token: int
-) -> StaleSnapshotError:
+def _changed_record(execute: Execute, read: str, marks: Marks) -> StaleSnapshotError:
     """With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
 
     Return the error for the newest mark, or raise `StaleTokenError` if that is a later holder's.
     """
     read = f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {read}"
-    mark, key = max((int((execute(read, each) or [0])[0]), key) for key, each in marks.items())
-    require_current(key, token, [mark], raised=False)
+    mark, key = max(
+        (int((execute(read, each) or [0])[0]), key) for key, each in marks.parameters(MYSQL).items()
+    )
+    marks.require_current(key, [mark], raised=False)
     return _stale_snapshot(key, mark)
 
 
@@ -277,7 +273,7 @@ def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
     )
 
 
-def _has_code(error: Exception, *codes: int) -> bool:
+def _has_code(error: BaseException, *codes: int) -> bool:
     """Whether the server's error has one of these codes, from a driver or wrapped by SQLAlchemy."""
     cause = getattr(error, "orig", error)
     return any(code in codes for code in (*cause.args[:1], getattr(cause, "errno", None)))

@@ -68,7 +68,10 @@ class PostgreSQL(Database):
         " current_setting('transaction_isolation'), current_setting('transaction_read_only'),"
         " current_setting('statement_timeout'), current_setting('lock_timeout'))"
     )
-    idle_limit_ms = "CAST(rtrim(current_setting('idle_in_transaction_session_timeout'), 'ms') AS int)"
+    idle_limit_ms = (
+        "1000 * extract(epoch FROM CAST(current_setting('idle_in_transaction_session_timeout') AS interval))"
+    )
+    no_idle_limit_ms = 0
     _OTHERS = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'contract'"
 
     def __init__(self, request):
@@ -83,6 +86,11 @@ class PostgreSQL(Database):
 
     def url(self, port):
         return f"postgresql://{USER}@127.0.0.1:{port}/{self.address['dbname']}"
+
+    def set_idle_limit(self, seconds):
+        """Give new connections a limit, or the server's default for None."""
+        value = 1000 * seconds if seconds else "DEFAULT"
+        self.run(f"ALTER ROLE CURRENT_USER SET idle_in_transaction_session_timeout = {value}")
 
     def has_transaction(self):
         return bool(self.run(f"SELECT pid {self._OTHERS} AND state <> 'idle'"))
@@ -103,6 +111,7 @@ class PostgreSQL(Database):
 class MySQL(Database):
     fixture = "mysql_server"
     idle_limit_ms = "1000 * @@wait_timeout"
+    no_idle_limit_ms = 28_800_000
     settings = (
         "SELECT concat_ws(' ', @@autocommit, @@sql_mode, @@innodb_lock_wait_timeout, database(),"
         " @@wait_timeout, @@transaction_isolation)"
@@ -124,6 +133,10 @@ class MySQL(Database):
 
     def url(self, port):
         return f"mysql://{mysql.USER}@127.0.0.1:{port}/{self.address['database']}"
+
+    def set_idle_limit(self, seconds):
+        value = seconds or "DEFAULT"
+        self.run(f"SET GLOBAL wait_timeout = {value}, GLOBAL interactive_timeout = {value}")
 
     def has_transaction(self):
         return ", ACTIVE" in self._transactions()

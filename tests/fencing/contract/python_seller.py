@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import os
 import queue
 import signal
@@ -161,7 +162,7 @@ def fail(*_):
 
 def handle(db):
     kinds = {"psycopg": Psycopg, "asyncpg": Asyncpg, "django": Django, "sqlalchemy": SqlAlchemy}
-    return kinds.get(type(db).__module__.partition(".")[0], DbApi)(db)
+    return kinds.get(db.__class__.__module__.partition(".")[0], DbApi)(db)
 
 
 class Seller:
@@ -265,8 +266,10 @@ class Seller:
 
     # --- A sale
 
-    async def sell(self, keys, limit=None, shared=False, idle_ms=None, hook=None, **options):
-        times = {"lease": 250, "wait": 60}
+    async def sell(
+        self, keys, limit=None, shared=False, lease_ms=250_000, idle_ms=None, hook=None, **options
+    ):
+        times = {"lease": lease_ms // 1000, "wait": 60}
         if limit:
             lock = self.broker.semaphore(keys[0], limit, **times)
         else:
@@ -275,7 +278,7 @@ class Seller:
                 if keys[1:]
                 else self.broker.lock(*keys, shared=shared, **times)
             )
-        options |= self.source | {"idle_timeout": idle_ms and idle_ms / 1000}
+        options |= self.source | ({} if idle_ms is None else {"idle_timeout": idle_ms / 1000 or math.inf})
         failure, self.selling = None, True
         try:
             if self.is_async:

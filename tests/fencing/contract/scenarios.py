@@ -10,6 +10,7 @@ from tests.fencing.contract.shop import KEY, until
 
 POSTGRESQL, INNODB = ("postgresql",), ("mysql", "mariadb")
 SERVERS = POSTGRESQL + INNODB
+NO_LIMIT = {"idle_ms": 0}
 EARLIER, LATER = 1, 2**62 - 1
 """Fencing tokens below and above all that a node grants."""
 
@@ -29,6 +30,7 @@ CAUSES = {
     "lost lease": "lost",
 }
 SPOILED = "missing|abort|roll|failed|ended"
+STORED = "(is|are|was|were|be|been) (committed|stored)"
 REACTION_S = 0.02
 """The time that a seller gets to react wrongly. A seller that is slower than this still passes."""
 
@@ -96,23 +98,44 @@ def round_trips(shop):
 
 def idle_limit_is_set(shop):
     for shared in (False, True):
-        shop.begin(idle_ms=61_001, shared=shared)
-        assert shop.step("sql", sql=f"UPDATE sales SET token = {shop.db.idle_limit_ms}")
-        shop.commit()
-        assert shop.db.sales() == [62_000 if shop.driver.database in INNODB else 61_001]
-        shop.clear()
+        limit = idle_limit_of(shop, idle_ms=61_001, shared=shared)
+        assert limit == (62_000 if shop.driver.database in INNODB else 61_001)
+
+
+def connect_with_idle_limit(shop, seconds):
+    shop.db.set_idle_limit(seconds)
+    try:
+        shop.connect()
+    finally:
+        shop.db.set_idle_limit(None)
+
+
+def idle_limit_of(shop, **options):
+    shop.begin(**options)
+    assert shop.step("sql", sql=f"UPDATE sales SET token = {shop.db.idle_limit_ms}")
+    shop.commit()
+    (limit,) = shop.db.sales()
+    shop.clear()
+    return limit
+
+
+def default_idle_limit(shop):
+    for shared in (False, True):
+        assert idle_limit_of(shop, lease_ms=77_000, shared=shared) == 77_000
+    assert idle_limit_of(shop, idle_ms=0) == shop.db.no_idle_limit_ms
+    connect_with_idle_limit(shop, 100)
+    assert idle_limit_of(shop, lease_ms=77_000) == 77_000
+    assert idle_limit_of(shop) == idle_limit_of(shop, idle_ms=0) == 100_000
+    assert idle_limit_of(shop, idle_ms=200_000) == 200_000
+    shop.connect()
 
 
 def own_idle_limit_returns(shop):
     """The connection gets back the program's limit, which is not the server's default."""
-    shop.db.run("SET GLOBAL wait_timeout = 7777, GLOBAL interactive_timeout = 7777")
-    try:
-        shop.connect()
-    finally:
-        shop.db.run("SET GLOBAL wait_timeout = DEFAULT, GLOBAL interactive_timeout = DEFAULT")
+    connect_with_idle_limit(shop, 7777)
     assert "7777" in shop.settings["value"]
     sale(shop, {}, [KEY])
-    sale(shop, {"idle_ms": None}, [KEY])
+    sale(shop, NO_LIMIT, [KEY])
     body_ends(shop, "fail")
     stale_token(shop, {})
     shop.connect()
@@ -251,8 +274,22 @@ def body_ends_the_transaction(shop, method):
         shop.seller.tell("return")
     error = until(lambda: shop.seller.peek("ended"), "the call ends").get("error", "")
     assert 0 not in shop.db.sales()
-    admitted = method == "commit" and re.search(r"(is|are|was|were|be|been) (committed|stored)", error)
+    admitted = method == "commit" and re.search(STORED, error)
     shop.check(sold=False, cause="commit|roll|ended|already complete|forbidden", in_doubt=bool(admitted))
+
+
+def body_ends_it_in_sql(shop, sql):
+    """The block fails however the body goes on, and its error admits whatever is stored."""
+    for ending in ("return", "fail"):
+        shop.begin()
+        if shop.step("sql", sql=sql) and shop.step("sql", sql="INSERT INTO sales VALUES (0)"):
+            shop.seller.tell(ending)
+        error = until(lambda: shop.seller.peek("ended"), "the call ends").get("error", "")
+        stored = shop.db.sales()
+        assert sql == "COMMIT" or shop.token not in stored
+        assert not stored or re.search(STORED, error), error
+        shop.db.run("DELETE FROM sales WHERE token = 0")
+        shop.check(sold=False, cause="commit|roll|ended|sold out", in_doubt=bool(stored))
 
 
 # --- The wait for the lock
@@ -431,6 +468,16 @@ def frozen_holder(shop):
         shop.check(sold=False, cause=f"{BROKEN}|idle|lost")
 
 
+def frozen_holder_without_options(shop):
+    """The lease is still extended, as for a thread that hangs. Only the idle limit ends the transaction."""
+    with shop.connected():
+        shop.begin(lease_ms=3000)
+        links = set(shop.relay.links)
+        until(lambda: not links & shop.relay.links, "the session ends")
+        shop.seller.tell("return")
+        shop.check(sold=False, cause="idle_?timeout")
+
+
 def cluster_dies(shop, make_cluster):
     cluster = make_cluster(3)
     cluster.start()
@@ -578,6 +625,8 @@ class Scenario:
 
     def applies_to(self, driver):
         lacking = driver.lacks.keys() & {self.name, self.needs}
+        if self.needs == "safe_defaults" and not driver.safe_defaults:
+            return False
         return driver.database in self.on and not lacking and (self.pools or not driver.pooled)
 
 
@@ -593,6 +642,7 @@ SCENARIOS = [
     Scenario("a savepoint", savepoint),
     Scenario("round trips", round_trips, on=SERVERS),
     Scenario("the idle limit is set", idle_limit_is_set, on=SERVERS),
+    Scenario("the idle limit is the lease", default_idle_limit, on=SERVERS, needs="safe_defaults"),
     Scenario("the idle limit is restored", own_idle_limit_returns, on=INNODB),
     Scenario("the snapshot is new", snapshot, on=INNODB),
     Scenario("serializable", serializable, on=POSTGRESQL, once=True),
@@ -617,6 +667,8 @@ SCENARIOS = [
     Scenario("a write after a caught deadlock", deadlock, True, True, on=INNODB),
     Scenario("the body commits", body_ends_the_transaction, "commit", needs="commit"),
     Scenario("the body rolls back", body_ends_the_transaction, "rollback", needs="rollback"),
+    Scenario("the body sends COMMIT", body_ends_it_in_sql, "COMMIT", needs="safe_defaults"),
+    Scenario("the body sends ROLLBACK", body_ends_it_in_sql, "ROLLBACK", needs="safe_defaults"),
     Scenario("a hook fails before the commit", hook, "fail_before_commit", "hook failed", needs="hooks"),
     Scenario("a hook spoils the commit", hook, "spoil_before_commit", SPOILED, on=POSTGRESQL, needs="hooks"),
     Scenario("a hook fails after the commit", hook, "fail_after_commit", None, needs="hooks"),
@@ -627,9 +679,7 @@ SCENARIOS = [
     *(Scenario(f"{fault} in the body", fault_in_the_body, fault, needs=fault) for fault in INTERRUPTS),
     Scenario("ended session in the body", fault_in_the_body, "ended session", on=SERVERS),
     Scenario("a write after a lost connection", lost_connection, {}, on=SERVERS),
-    Scenario(
-        "a write after a lost connection without a limit", lost_connection, {"idle_ms": None}, on=INNODB
-    ),
+    Scenario("a write after a lost connection without a limit", lost_connection, NO_LIMIT, on=INNODB),
     Scenario("lost lease in the body", fault_in_the_body, "lost lease"),
     Scenario(
         "lost lease in a blocked commit", fault_in_a_blocked_step, "lost lease", "commit", on=POSTGRESQL
@@ -662,6 +712,13 @@ SCENARIOS = [
     Scenario("the marks match an old worker's", same_marks_as_old, on=SERVERS, **OLD),
     Scenario("a reader takes turns with an old reader", readers_of_a_new_key, on=INNODB, **OLD),
     Scenario("a frozen holder", frozen_holder, on=SERVERS, once=True),
+    Scenario(
+        "a frozen holder without options",
+        frozen_holder_without_options,
+        on=SERVERS,
+        once=True,
+        needs="safe_defaults",
+    ),
     Scenario("the cluster dies", cluster_dies, on=POSTGRESQL, once=True, fixtures=["make_cluster"]),
 ]
 SHORT = {
@@ -670,6 +727,7 @@ SHORT = {
     "a savepoint",
     "round trips",
     "the idle limit is set",
+    "the idle limit is the lease",
     "the idle limit is restored",
     "the snapshot is new",
     "behind Pgpool",
@@ -678,6 +736,8 @@ SHORT = {
     "a write after a caught deadlock",
     "the body commits",
     "the body rolls back",
+    "the body sends COMMIT",
+    "the body sends ROLLBACK",
     "a transaction is open",
     "cancel in the body",
     "ended session in the body",
@@ -685,5 +745,6 @@ SHORT = {
     "a reader blocks an old writer",
     "the marks match an old worker's",
     "a frozen holder",
+    "a frozen holder without options",
 }
 """The short form of the contract, for the drivers that CI only samples."""

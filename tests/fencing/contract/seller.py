@@ -14,8 +14,9 @@ Between sales, it answers `ok`, with an `error` if the command raised one:
 - `outer_begin {sql}` runs a statement in a transaction of the program's own. Sales get that connection until
   `outer_commit`. Without a pool, this command also comes while a sale waits for its lock.
 
-`sell {keys, limit?, shared?, idle_ms?, hook?}` starts the block, with a lease of 250 s. The body reports
-`working {token}`, and the end of the call is `ended {error?, status?}`. The error's text includes its types and causes.
+`sell {keys, limit?, shared?, lease_ms?, idle_ms?, hook?}` starts the block. The lease is 250 s unless it is given.
+Without `idle_ms` the block gets no option, and 0 chooses no idle limit. The body reports `working {token}`, and the end
+of the call is `ended {error?, status?}`. The error's text includes its types, notes and causes.
 The hooks `fail_before_commit` and `fail_after_commit` raise "hook failed", and `spoil_before_commit` ignores the error
 of `SELECT * FROM missing`. The body obeys these steps, and the seller drops those that come after its end:
 
@@ -65,6 +66,8 @@ class Driver:
     """Whether a program can go on with its connection object after a loss. Such a driver may remember settings."""
     pings: bool = False
     """Whether a program can also ask for that inside the block."""
+    safe_defaults: bool = False
+    """Whether the library runs the scenarios that need no option."""
 
 
 class Seller:

@@ -70,8 +70,7 @@ def added_trips(database, name, commit_guard):
     if "pg8000" in name:
         return 4  # The marks take three trips to parse, describe and run. One more checks the transaction.
     if database == "postgresql":
-        saves_a_trip = "asyncpg" in name or ("autocommit" in name and "psycopg2" not in name)
-        return 1 if orm or (not commit_guard and saves_a_trip) else 2
+        return 1 if orm or not commit_guard else 2
     if database == "mysql":
         return TRIPS_ON_MYSQL.get(name, 5)
     plain = 3 if name in ("django", "pymysql-autocommit") else 5 if name in TRIPS_ON_MYSQL else 4
@@ -97,7 +96,7 @@ def driver(database, name, in_ci="all", **options):
         *(
             (
                 method,
-                has("asyncpg", "=True") or (name == "psycopg2-autocommit" and guarded),
+                has("asyncpg", "=True"),
                 "the method is missing or does nothing",
             )
             for method in ("commit", "rollback")
@@ -109,11 +108,6 @@ def driver(database, name, in_ci="all", **options):
         ("a hook spoils the commit", has("django"), "Django has no such hook"),
         ("a hook fails after the commit", has("sqlalchemy", "engine"), "only a session has such a hook"),
         (LATE, has("django"), "Django's connection belongs to the waiting thread"),
-        (
-            LATE,
-            name.startswith(("psycopg2", "pymysql", "mysqlclient", "autocommit=False")),
-            "released programs can rely on it",
-        ),
     ]
     return Driver(
         name,
@@ -128,6 +122,7 @@ def driver(database, name, in_ci="all", **options):
         reconnects=has("pymysql", *ORMS) and name != "django-manual",
         # After a ping, mysqlclient reconnects with the server's defaults, with or without a block.
         pings=database in INNODB and name in KEEP_SETTINGS_AFTER_A_PING,
+        safe_defaults=True,
     )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from ticketing.fencing.adapters._asyncpg import Asyncpg
-from ticketing.fencing.adapters._base import Adapter, AsyncAdapter
+from ticketing.fencing.adapters._base import Adapter, AsyncAdapter, Options
 from ticketing.fencing.adapters._django import Django
 from ticketing.fencing.adapters._mysql import MySql
 from ticketing.fencing.adapters._psycopg import AsyncPsycopg, Psycopg
@@ -28,23 +28,23 @@ _POOLS = (
 )
 
 
-def adapt(connection: Any, table: str) -> Adapter:
+def adapt(connection: Any, options: Options) -> Adapter:
     """Return the adapter for a blocking connection or session, or raise `TypeError`."""
     if is_a(connection, "sqlite3", "Connection"):
-        return Sqlite(connection)
+        return Sqlite(connection, options)
     if is_a(connection, "psycopg", "Connection"):
-        return Psycopg(connection)
+        return Psycopg(connection, options)
     if is_a(connection, "psycopg2.extensions", "connection"):
-        return Psycopg2(connection)
+        return Psycopg2(connection, options)
     for package in ("pymysql", "MySQLdb"):
         if is_a(connection, f"{package}.connections", "Connection"):
-            return MySql(connection, package)
+            return MySql(connection, options, package)
     if _is_django(connection):
-        return Django(connection)
+        return Django(connection, options)
     if is_a(connection, "sqlalchemy.orm", "scoped_session"):
         connection = connection()
     if is_a(connection, "sqlalchemy.orm", "Session") or is_a(connection, "sqlalchemy", "Connection"):
-        return SqlAlchemy(connection, table)
+        return SqlAlchemy(connection, options)
     raise _unsupported(
         connection,
         "sqlite3, psycopg, PyMySQL, mysqlclient, Django or SQLAlchemy; for asyncio use advance_mark_async"
@@ -52,16 +52,16 @@ def adapt(connection: Any, table: str) -> Adapter:
     )
 
 
-def adapt_async(connection: Any, table: str) -> AsyncAdapter:
+def adapt_async(connection: Any, options: Options) -> AsyncAdapter:
     """Return the adapter for an asyncio connection or session, or raise `TypeError`."""
     if is_a(connection, "asyncpg", "Connection") or is_a(connection, "asyncpg.pool", "PoolConnectionProxy"):
-        return Asyncpg(connection)
+        return Asyncpg(connection, options)
     if is_a(connection, "psycopg", "AsyncConnection"):
-        return AsyncPsycopg(connection)
+        return AsyncPsycopg(connection, options)
     if is_a(connection, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         connection = connection()
     if is_a(connection, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession"):
-        return AsyncSqlAlchemy(connection, table)
+        return AsyncSqlAlchemy(connection, options)
     raise _unsupported(
         connection,
         "asyncpg, psycopg or SQLAlchemy; for blocking connections and Django use advance_mark"

@@ -10,20 +10,17 @@ from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
-from ticketing.fencing.adapters._base import Adapter
-from ticketing.fencing.marks import (
-    SQLITE,
-    Marks,
-)
+from ticketing.fencing.adapters._base import Adapter, Options
+from ticketing.fencing.marks import SQLITE, Marks
 
 
 class Sqlite(Adapter):
     dialect = SQLITE
 
-    def __init__(self, connection: Any) -> None:
-        super().__init__(connection)
+    def __init__(self, connection: Any, options: Options) -> None:
+        super().__init__(connection, options)
         # In this mode sqlite3 always keeps a transaction open. In others its methods may do nothing.
-        self._implicit = self.joins_late_transaction = getattr(connection, "autocommit", None) is False
+        self._implicit = getattr(connection, "autocommit", None) is False
         self._restores_level = False
 
     def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:

@@ -6,15 +6,14 @@ import inspect
 import re
 import sys
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
+from contextlib import closing, suppress
 from traceback import walk_tb
 from typing import Any
 
 from ticketing.fencing.adapters.failures import is_from_signal_handler
-from ticketing.fencing.marks import (
-    DIALECTS,
-)
+from ticketing.fencing.marks import DIALECTS
+from ticketing.fencing.postgresql import WITNESS
 
 LIBPQ_IDLE = 0
 LIBPQ_ACTIVE = 1
@@ -23,11 +22,7 @@ LIBPQ_IN_TRANSACTION = 2
 _CANCEL_S = 5.0
 """How long an interrupted query has to end before its connection is closed."""
 
-_STAY_IN_STEP = (
-    ("psycopg", "Connection"),
-    ("psycopg2.extensions", "connection"),
-    ("sqlite3", "Connection"),
-)
+_STAY_IN_STEP = (("psycopg", "Connection"), ("psycopg2.extensions", "connection"), ("sqlite3", "Connection"))
 """These drivers and mysqlclient keep track of a response which an interrupted call has not read."""
 
 _WITHOUT_IO = ("cursor", "escape", "escape_string", "literal", "get_autocommit", "get_server_info")
@@ -50,12 +45,24 @@ def libpq_status(connection: Any) -> int:
     return int(connection.info.transaction_status)
 
 
-async def libpq_status_async(connection: Any) -> int:
-    """Like `libpq_status`, for a psycopg `AsyncConnection`."""
-    if connection.pgconn.pipeline_status:
-        async with connection.pipeline():
-            pass
-    return int(connection.info.transaction_status)
+def has_libpq(connection: Any) -> bool:
+    """Whether this is a connection of psycopg or psycopg2."""
+    return is_a(connection, "psycopg", "BaseConnection") or is_a(
+        connection, "psycopg2.extensions", "connection"
+    )
+
+
+def psycopg2_has_begun(connection: Any) -> bool:
+    """Whether this is a connection of psycopg2 that takes a transaction for open."""
+    module = "psycopg2.extensions"
+    return is_a(connection, module, "connection") and connection.status == sys.modules[module].STATUS_BEGIN
+
+
+def witness(connection: Any) -> object:
+    """Return the value of `WITNESS` that the server has last reported, or None. This sends nothing."""
+    if has_libpq(connection):
+        return connection.info.parameter_status(WITNESS)
+    return getattr(connection.get_settings(), WITNESS, None) if hasattr(connection, "get_settings") else None
 
 
 def pyformat(statement: str) -> str:
@@ -79,6 +86,13 @@ def run(cursor: Any, statement: str, parameters: dict[str, object]) -> Sequence[
     """Run a statement on a new cursor, close that, and return the rows."""
     with cursor:
         cursor.execute(pyformat(statement), parameters or None)
+        return cursor.fetchall() if returns_row(statement) else ()
+
+
+def run_plain(connection: Any, statement: str) -> Sequence[Any]:
+    """Run a statement without parameters past an ORM, which may refuse it or begin a transaction for it."""
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(statement)
         return cursor.fetchall() if returns_row(statement) else ()
 
 
@@ -162,9 +176,9 @@ def _cancel(connection: Any) -> None:
 
 
 class Override:
-    """Replaces methods of one object during a block."""
+    """Replaces attributes of one object during a block."""
 
-    def __init__(self, connection: Any, **methods: Callable[..., object]) -> None:
+    def __init__(self, connection: Any, **methods: object) -> None:
         self._attributes, self._methods = vars(connection), methods
         self._own = {name: self._attributes[name] for name in methods if name in self._attributes}
 
