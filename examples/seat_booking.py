@@ -89,8 +89,7 @@ class Sales:
 
     @contextmanager
     def _fenced(self, lock: Lock) -> Iterator[sqlite3.Connection]:
-        # SQLite ignores the idle limit. A database server uses it to end a frozen copy's transaction.
-        with fenced_transaction(lock, connect=self._connect, idle_timeout=LEASE_S) as (db, _):
+        with fenced_transaction(lock, connect=self._connect) as (db, _):
             yield db
 
 

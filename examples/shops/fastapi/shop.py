@@ -76,7 +76,7 @@ async def buy(seat_id: int, customer: Buyer, db: Database) -> dict[str, int]:
     seat = await free_seat(db, seat_id)  # Buyers of a sold seat need not queue.
     await db.commit()  # A waiting buyer must hold no connection.
     lock = broker.lock(f"seat/{seat.id}", wait=30, lease=5)
-    async with fenced_transaction_async(lock, connect=primary, idle_timeout=5) as (sale, _):
+    async with fenced_transaction_async(lock, connect=primary) as (sale, _):
         seat = await free_seat(sale, seat_id)
         seat.owner_id = customer.id
         sale.add(Order(seat_id=seat_id, customer_id=customer.id))

@@ -13,7 +13,7 @@ import ticketing
 LONG_S = 120
 """For leases, waits and idle limits that must not end by themselves, even on a slow machine."""
 LOCK = "lock"
-_IDLE_LIMIT = re.compile(r"(idle_timeout=|session_timeout(?:',| =) '|wait_timeout = )\d+")
+_IDLE_LIMIT = re.compile(r"(session_timeout(?:',| =) '|wait_timeout = )\d+")
 
 
 class Holder:
@@ -74,7 +74,7 @@ class Holder:
         return broker
 
     def with_idle_limit(self, source):
-        """Change the length of the sample's idle limit. A sample without one still has none."""
+        """Change the length of an idle limit in SQL. A sample without one still has none."""
         return _IDLE_LIMIT.sub(rf"\g<1>{self.idle_s}", source)
 
     def execute(self, source, modules=None, **names):
@@ -92,6 +92,10 @@ class Holder:
         replaced = {"__import__": find, "print": lambda *words: self.printed.extend(words)}
         names |= {"__name__": __name__, "__builtins__": vars(builtins) | replaced}
         return eval(_compiled(self.with_idle_limit(source)), names) or names
+
+
+def idle_limit_of(ticket):
+    return ticket._broker.holder.idle_s
 
 
 @cache

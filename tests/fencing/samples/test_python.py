@@ -123,7 +123,7 @@ def keep_the_ledger(search, store, source):
 
         def fenced(ticket, statement, *values):
             with pool.connection() as db:
-                advance_marks(db, ticket, idle_timeout=holder.idle_s)
+                advance_marks(db, ticket)
                 return db.execute(statement, values).fetchone()[0]
 
         broker, pool = holder.broker(), store.pool(holder)

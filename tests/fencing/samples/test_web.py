@@ -12,12 +12,13 @@ from django import db
 from django.test import RequestFactory
 
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
-from tests.fencing.samples.published import MOVING, PYTHON, WEB, changed, old_sample, sample
+from tests.fencing.samples.published import MOVING, WEB, changed, old_sample, sample
 from tests.fencing.shops import open_django
 from tests.support.postgres import DATABASE, USER
 from tests.support.runbook import section
 from tests.support.source_tree import PROJECT
 from ticketing import LeaseLost
+from ticketing.fencing import NoTransactionError
 
 pytestmark = pytest.mark.process
 
@@ -195,6 +196,7 @@ def replica(django_view, monkeypatch):
         allow_relation=lambda *_, **__: True,
     )
     monkeypatch.setattr(db.router, "routers", [router])
+    monkeypatch.setitem(db.connections.settings, "replica", {})
 
 
 def test_django(search, postgresql, django_view, replica):
@@ -205,15 +207,9 @@ def test_the_django_shop(search, postgresql, django_view, replica):
     search(postgresql, django_view(sample(DJANGO_SHOP)), one_seat(postgresql, ORDERS))
 
 
-def test_the_django_shop_of_1_6_sells_twice(search, postgresql, django_view, replica):
-    with pytest.raises(AssertionError, match="sold twice"):
-        search(postgresql, django_view(old_sample(DJANGO_SHOP)), one_seat(postgresql, ORDERS))
-
-
-def test_the_django_recipe_of_1_6_hangs(search, postgresql, django_view):
-    run = django_view(old_sample(PYTHON, "get_or_create("))
-    with pytest.raises(AssertionError, match="no idle limit"):
-        search(postgresql, run, one_seat(postgresql, SALES), patience_s=1)
+def test_a_django_block_that_reads_the_replica_is_refused(search, postgresql, django_view, replica):
+    with pytest.raises(NoTransactionError, match="'replica'"):
+        search(postgresql, django_view(changed(sample(DJANGO_SHOP), "using=connection.alias", "")), None)
 
 
 def test_the_mutex_view_of_1_6_loses_an_update(search, postgresql, django_view):

@@ -171,7 +171,7 @@ def check_rush(shop, folder, database=PostgreSQL):
     asyncio.run(run())
 
 
-def check_oversells(shop, folder, database=PostgreSQL):
-    """The same rush fails for a shop whose lock excludes nobody, or whose sale reads a replica."""
+def check_oversells(shop, folder):
+    """The same rush fails for a shop whose lock excludes nobody."""
     with pytest.raises(AssertionError, match="a seat was sold twice"):
-        check_rush(shop, folder, database)
+        check_rush(shop, folder)

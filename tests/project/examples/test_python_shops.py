@@ -1,4 +1,4 @@
-"""The FastAPI and Django shops sell each seat once, and only because they lock it and read the primary."""
+"""The FastAPI and Django shops sell each seat once, and only because they lock it."""
 
 import shutil
 
@@ -38,10 +38,6 @@ class RoutingSession(Session):
 sessions.configure(sync_session_class=RoutingSession)
 """
 ROUTERS = {FASTAPI: ("database.py", SQLALCHEMY_ROUTER), DJANGO: ("shop/settings.py", DJANGO_ROUTER)}
-READS_OF_THE_REPLICA = {
-    FASTAPI: ("connect=primary", "connect=sessions"),
-    DJANGO: ("using=connection.alias", ""),
-}
 
 
 def each_shop(*, in_ci):
@@ -55,8 +51,8 @@ def copy_of(shop, folder, old="", new=""):
     return shop._replace(cwd=copy)
 
 
-def with_router(shop, folder, *change):
-    copy, (name, router) = copy_of(shop, folder, *change), ROUTERS[shop]
+def with_router(shop, folder):
+    copy, (name, router) = copy_of(shop, folder), ROUTERS[shop]
     with (copy.cwd / name).open("a") as settings:
         settings.write(router)
     return copy
@@ -85,12 +81,6 @@ def test_django_sells_each_seat_once_on_mysql(tmp_path):
 @each_shop(in_ci=[])
 def test_the_rush_fails_if_each_buyer_locks_another_key(shop, tmp_path):
     check_oversells(copy_of(shop, tmp_path, 'f"seat/{seat.id}"', '__import__("uuid").uuid4().hex'), tmp_path)
-
-
-@pytest.mark.process
-@each_shop(in_ci=[])
-def test_the_rush_fails_if_the_sale_reads_the_replica(shop, tmp_path):
-    check_oversells(with_router(shop, tmp_path, *READS_OF_THE_REPLICA[shop]), tmp_path, WithReplica)
 
 
 def test_the_guide_quotes_the_django_shop():

@@ -45,8 +45,8 @@ def buy(request: HttpRequest, seat_id: int) -> HttpResponse:
     if seat.owner_id is not None:  # Buyers of a sold seat need not queue.
         return JsonResponse(SOLD, status=409)
     try:
-        with fenced_transaction(broker.lock(f"seat/{seat.id}", wait=30, lease=5), connection, idle_timeout=5):
-            # Another buyer may have bought it during the wait. Without `using`, a router could read a replica.
+        with fenced_transaction(broker.lock(f"seat/{seat.id}", wait=30, lease=5), connection):
+            # Another buyer may have bought it during the wait. `using` keeps a router from choosing a replica.
             seat.refresh_from_db(using=connection.alias)
             if seat.owner_id is not None:
                 return JsonResponse(SOLD, status=409)
