@@ -18,7 +18,7 @@ def semaphore(threaded):
             token = len(threaded.server.log)
             request.session.send(frames.encode_permit(token, request.ident, 0, 0, request.key))
 
-    threaded.server.scheduling, threaded.server.answer = True, answer
+    threaded.server.answer = answer
     with TicketBroker([threaded.address]) as broker:
         yield broker.semaphore("pool", 3)
 

@@ -140,18 +140,6 @@ async def test_grant_read_but_not_returned_is_released(new_server, new_broker, m
     given_back.released()
 
 
-async def test_cancel_closes_a_legacy_session(new_server, new_broker):
-    server = await new_server(extended=False)
-    broker = new_broker(server)
-    call = asyncio.ensure_future(acquiring(broker))
-    request = await server.next(frames.ACQUIRE)
-    call.cancel()
-    with pytest.raises(IndeterminateCancelledError):
-        await call
-    await run_pending()
-    assert request.session.lost
-
-
 async def test_wait_for_and_task_group_see_a_cancellation(new_server, new_broker):
     server = await new_server()
     server.answer = lambda request: request.released() if request.opcode == frames.CANCEL else None

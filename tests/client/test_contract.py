@@ -61,7 +61,7 @@ def test_an_application_can_construct_and_pickle_errors(error, kind, unavailable
 
 @pytest.mark.parametrize(("method", "error"), [("lock", Unavailable), ("acquire", Indeterminate)])
 async def test_a_silent_leader_gets_half_a_second(new_server, new_broker, clock, method, error):
-    server = await new_server(scheduling=True, inspection=True)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     assert await broker.wait_ready(5)
     call = asyncio.ensure_future(
@@ -69,7 +69,6 @@ async def test_a_silent_leader_gets_half_a_second(new_server, new_broker, clock,
     )
     await server.next()
     await clock.jump(0.1)
-    await server.next(frames.INSPECT)
     await clock.jump(0.4)
     assert not call.done()
     await clock.jump(0.11)
@@ -80,9 +79,17 @@ async def test_a_silent_leader_gets_half_a_second(new_server, new_broker, clock,
 
 
 async def test_a_call_that_is_cancelled_during_the_check_cancels_its_request(new_server, new_broker, clock):
-    server = await new_server(scheduling=True, inspection=True)
-    call = asyncio.ensure_future(new_broker(server).lock("key", wait=0.5).acquire())
+    server = await new_server(scripts_inspections=True)
+    broker = new_broker(server)
+    ticket = await held(server, broker)
+    call = asyncio.ensure_future(broker.lock("other", wait=0.5).acquire())
     sent = await server.next()
+    await clock.jump(0.8)
+    extension = asyncio.ensure_future(ticket.extend())
+    (await server.next(frames.EXTEND)).extended()  # A leader that serves others gets a check.
+    assert await extension
+    ticket.detach()
+    await clock.jump(0.25)
     await server.next(frames.INSPECT)
     call.cancel()
     cancel = await server.next(frames.CANCEL)
@@ -92,23 +99,16 @@ async def test_a_call_that_is_cancelled_during_the_check_cancels_its_request(new
     assert call.cancelled()
 
 
-def test_a_wait_on_a_direct_connection_ends_without_the_leaders_timeout(threaded, monkeypatch):
-    threaded.server.inspection = threaded.server.scheduling = True
-    answer = threaded.server.answer
-    threaded.server.answer = lambda request: (
-        request.busy()
-        if request.opcode == frames.INSPECT
-        else answer(request._replace(opcode=frames.Q) if request.opcode == frames.W else request)
-    )
+def test_a_wait_on_a_direct_connection_ends_although_the_leader_is_silent(threaded, monkeypatch):
     with TicketBroker([threaded.address]) as broker:
         monkeypatch.setattr("ticketing.client.net.direct.TICK_S", 60)
         with monkeypatch.context() as patch:  # A slow warm-up would give the connection to the loop.
             patch.setattr("ticketing.client.net.direct.PATIENCE_MS", 10_000)
             direct = lent(threaded, broker)
-        unanswered = intercept(threaded, frames.W)
+        unanswered = intercept(threaded, frames.Q)
         with pytest.raises(LockTimeout) as caught:
             pair(broker, wait=0.1)
-        assert not caught.value.unavailable
+        assert caught.value.unavailable
         assert unanswered[0].session is direct
 
 

@@ -61,11 +61,6 @@ def test_configuration_error_names_the_file(tmp_path, path):
     assert str(tmp_path / (path or "client.toml")) in str(caught.value)
 
 
-@pytest.mark.parametrize(("accepted", "given"), [("s", "\ufeffs\r\n"), ("s", "s "), ("s ", "s ")])
-async def test_padded_client_token_is_tried_trimmed_and_exact(new_server, new_broker, accepted, given):
-    assert await new_broker(await new_server(tokens=(accepted,)), token=given).wait_ready(5)
-
-
 async def test_first_try_acquire_follows_a_loopback_hint(new_server, new_broker):
     leader = await new_server()
     FakeLockTable(leader)

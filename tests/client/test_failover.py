@@ -187,12 +187,12 @@ async def test_moved_frame_closes_the_session_without_resending(new_server, new_
     assert (await failure(call)).kind == "busy"
 
 
-async def test_response_times_out_five_seconds_after_the_wait(new_server, new_broker, clock):
+async def test_response_to_a_try_times_out_after_five_seconds(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
-    call = asyncio.ensure_future(acquiring(broker, wait=3))
+    call = asyncio.ensure_future(acquiring(broker, wait=0))
     request = await server.next(frames.Q)
-    await clock.advance(7.8, server)
+    await clock.advance(4.8, server)
     assert not call.done()
     await clock.advance(0.4, server)
     assert (await failure(call)).kind == "indeterminate"
@@ -283,21 +283,6 @@ async def test_impossible_queue_time_is_malformed(new_server, new_broker):
     assert (await failure(call)).kind == "indeterminate"
     await run_pending()
     assert request.session.lost
-
-
-async def test_legacy_server_gets_only_legacy_frames(new_server, new_broker):
-    server = await new_server(extended=False)
-    broker = new_broker(server)
-    assert await broker.wait_ready(5)
-    call = asyncio.ensure_future(acquiring(broker, wait=0))
-    request = await server.next(frames.ACQUIRE)
-    request.grant(5)
-    ticket = await call
-    assert ticket.domain is None
-    release = asyncio.ensure_future(ticket.release())
-    (await server.next(frames.RELEASE)).released()
-    assert await release
-    assert all(not session.hello for session in server.open_sessions)
 
 
 async def test_wrong_client_token_raises_auth(new_server, new_broker):

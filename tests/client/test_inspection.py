@@ -27,7 +27,7 @@ def answer(request):
 
 def test_blocking_forms(threaded, monkeypatch):
     monkeypatch.setattr("ticketing.client.calls.inspection.EXPLAIN_S", 10)
-    threaded.server.inspection, threaded.server.answer = True, answer
+    threaded.server.scripts_inspections, threaded.server.answer = True, answer
     with TicketBroker([threaded.address]) as broker:
         state = broker.inspect_sync("key")
         assert state.holders == (Holder(5, "job\u202e", "note", 1.5, 20.0, 30, ("key",), False, None, None),)
@@ -47,7 +47,7 @@ def test_blocking_forms(threaded, monkeypatch):
 
 
 async def test_timeout_names_the_holder_from_far_away(new_server, new_broker, clock):
-    server = await new_server(inspection=True)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     call = asyncio.ensure_future(broker.acquire("key", 0, 30, 0))
     request = await server.next()
@@ -62,7 +62,7 @@ async def test_timeout_names_the_holder_from_far_away(new_server, new_broker, cl
 
 
 async def test_inspection_gives_up_but_a_watch_lasts_until_the_broker_closes(new_server, new_broker, clock):
-    server = await new_server(inspection=True)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     inspection, watch = (
         asyncio.create_task(broker.inspect("key")),

@@ -85,9 +85,8 @@ async def test_lost_request_is_replaced_only_after_its_cancel_is_confirmed(serve
 
 
 @pytest.mark.costly(quick=1)
-@pytest.mark.parametrize(("wait", "extended"), [(8, True), (0, True), (60, False)])
-async def test_unconfirmed_cancel_stays_indeterminate(server, broker, clock, wait, extended):
-    server.extended = extended
+@pytest.mark.parametrize("wait", [8, 0])
+async def test_unconfirmed_cancel_stays_indeterminate(server, broker, clock, wait):
     call = asyncio.create_task(broker.lock("key", wait=wait).acquire())
     first = await server.next()
     first.session.end()

@@ -24,7 +24,6 @@ from ticketing import (
 )
 from ticketing.protocol import frames
 
-CURRENT = {"scheduling": True, "inspection": True, "exact_waits": True}
 KINDS = {
     "lock": lambda broker, **options: broker.lock("seat", **options),
     "reader": lambda broker, **options: broker.lock("seat", shared=True, **options),
@@ -35,7 +34,7 @@ KINDS = {
 
 @pytest.fixture
 async def server(new_server):
-    return await new_server(**CURRENT)
+    return await new_server(scripts_inspections=True)
 
 
 @pytest.fixture
@@ -75,7 +74,7 @@ async def test_call_beyond_the_limit_is_refused_and_sends_nothing(server, broker
     error = await failure(late)
     assert (type(error), error.kind, error.unavailable, error.state) == (QueueFull, "timeout", False, None)
     assert "max_waiting=2" in str(error)
-    await server.next(frames.W), await server.next(frames.W)
+    await server.next(frames.Q), await server.next(frames.Q)
     await refusal(KINDS[kind](broker, max_waiting=2, wait=0))
     await run_pending()
     assert server.quiet
@@ -85,16 +84,16 @@ async def test_call_beyond_the_limit_is_refused_and_sends_nothing(server, broker
 async def test_only_limited_calls_count_and_each_has_its_own_limit(server, broker, start, new_broker):
     for limit in (None, 1, None, 2):
         start(broker.lock("seat", max_waiting=limit))
-        await server.next(frames.W)
+        await server.next(frames.Q)
     await refusal(broker.lock("seat", max_waiting=2))
     for lock in (broker.lock("aisle", max_waiting=1), new_broker(server).lock("seat", max_waiting=1)):
         start(lock)
-        await server.next(frames.W)
+        await server.next(frames.Q)
 
 
 async def test_refused_set_counts_on_none_of_its_keys(server, broker, start):
     start(broker.lock_all(["a", "b"], max_waiting=1))
-    await server.next(frames.W)
+    await server.next(frames.Q)
     assert "wait for 'b'" in str(await refusal(broker.lock_all(["c", "b"], max_waiting=1)))
     assert counted(broker) == {"a": 1, "b": 1}
 
@@ -102,7 +101,7 @@ async def test_refused_set_counts_on_none_of_its_keys(server, broker, start):
 @pytest.mark.parametrize("end", ["grant", "busy", "cancel"])
 async def test_call_stops_counting_when_its_wait_ends(server, broker, start, end):
     call = start(broker.lock("seat", max_waiting=1))
-    request = await server.next(frames.W)
+    request = await server.next(frames.Q)
     {"grant": lambda: request.grant(7), "busy": request.busy, "cancel": call.cancel}[end]()
     await asyncio.wait([call])
     assert counted(broker) == {}
@@ -112,9 +111,9 @@ async def test_call_stops_counting_when_its_wait_ends(server, broker, start, end
 
 async def test_call_counts_through_a_lost_connection(server, broker, start):
     start(broker.lock("seat", max_waiting=1))
-    (await server.next(frames.W)).session.end()
+    (await server.next(frames.Q)).session.end()
     (await server.next(frames.CANCEL)).not_held()
-    await server.next(frames.W)
+    await server.next(frames.Q)
     await refusal(broker.lock("seat", max_waiting=1))
 
 
@@ -124,7 +123,7 @@ async def test_reentry_is_not_refused(server, broker, start):
     async with lock as outer:
         server.answer = None
         start(broker.lock("seat", max_waiting=1))
-        await server.next(frames.W)
+        await server.next(frames.Q)
         async with lock as inner:
             assert inner is outer
         assert counted(broker) == {"seat": 1}
@@ -146,7 +145,7 @@ async def test_decorator_counts_each_formatted_key(server, broker):
 
 async def test_refusal_lets_the_loop_run(server, broker, start):
     start(broker.lock("seat", max_waiting=1))
-    await server.next(frames.W)
+    await server.next(frames.Q)
     ran = []
     asyncio.get_running_loop().call_soon(ran.append, True)
     with pytest.raises(QueueFull):
@@ -159,14 +158,14 @@ async def test_hook_has_seen_a_refusal_when_it_is_raised(server, new_broker, sta
     events = []
     lock = new_broker(server, on_event=events.append).lock("seat", max_waiting=1)
     start(lock)
-    await server.next(frames.W)
+    await server.next(frames.Q)
     await refusal(lock)
     seen = [(event.kind, event.outcome, event.keys) for event in events if event.key]
     assert seen == [("asked", "", ("seat",)), ("asked", "", ("seat",)), ("failed", "timeout", ("seat",))]
 
 
 async def test_refusal_without_a_leader_reports_the_outage(new_server, new_broker, start, clock):
-    server = await new_server(**CURRENT, leader=None)
+    server = await new_server(scripts_inspections=True, leader=None)
     lock = new_broker(server).lock("seat", max_waiting=1)
     start(lock)
     await clock.advance(3.5, server)
@@ -180,7 +179,7 @@ async def test_refusal_without_a_leader_reports_the_outage(new_server, new_broke
 async def test_refusal_reports_a_frozen_leader_until_it_answers(server, broker, start, clock):
     lock = broker.lock("seat", max_waiting=1)
     unanswered = start(broker.lock("seat", max_waiting=1, wait=0.1))
-    await server.next(frames.W)
+    await server.next(frames.Q)
     for _ in range(4):
         await clock.jump(0.4)
     assert isinstance(await failure(unanswered), Unavailable)
@@ -195,7 +194,7 @@ async def test_refusal_reports_a_frozen_leader_until_it_answers(server, broker, 
 async def test_other_errors_come_before_the_limit(server, broker, start):
     lock = broker.lock("seat", max_waiting=1)
     start(lock)
-    await server.next(frames.W)
+    await server.next(frames.Q)
     with pytest.raises(TicketError, match="would stall the event loop"):
         lock.acquire_sync()
     server.answer = lambda request: request.not_held()

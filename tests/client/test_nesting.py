@@ -279,7 +279,7 @@ async def test_sets_and_semaphores_count_as_held(new_server, new_broker):
         else:
             request.grant(len(server.log))
 
-    server = await new_server(scheduling=True, answer=answer)
+    server = await new_server(answer=answer)
     broker = new_broker(server)
     async with broker.lock_all(["a", "b"]) as both, broker.semaphore("pool", 2) as permit:
         async with (

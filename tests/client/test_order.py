@@ -14,8 +14,6 @@ from ticketing.protocol import frames
 from ticketing.protocol.handshake import first_line
 from ticketing.protocol.inspection import KeyInfo, format_state
 
-CURRENT = {"scheduling": True, "inspection": True, "exact_waits": True}
-
 
 class Calls:
     """Key sets that share the key `seat`. Their other key is their number."""
@@ -54,7 +52,7 @@ async def calls(new_broker):
 @pytest.fixture
 async def busy_seat(new_server, new_broker, calls):
     """A loop that has its own connection by now, and earlier calls for `seat` on the background thread."""
-    server = await new_server(**CURRENT, answer=lambda _: None)
+    server = await new_server(scripts_inspections=True, answer=lambda _: None)
     broker = new_broker(server)
     await asyncio.to_thread(broker.wait_ready_sync, 5)
     calls.start(broker, FAST_PATH_CALLS)
@@ -64,7 +62,7 @@ async def busy_seat(new_server, new_broker, calls):
 
 
 def acquires(server):
-    return [each for each in server.log if each.opcode == frames.W]
+    return [each for each in server.log if each.opcode == frames.Q]
 
 
 def probes(server):
@@ -90,7 +88,7 @@ def finish_handshakes(server):
 
 
 async def test_calls_before_and_after_the_handshake(new_server, new_broker, calls):
-    server = await new_server(**CURRENT, hold_first_line=True, answer=keep_waiting)
+    server = await new_server(scripts_inspections=True, hold_first_line=True, answer=keep_waiting)
     broker = new_broker(server)
     calls.start(broker, 50)
     await soon(lambda: len(server.open_sessions) == 2)
@@ -102,13 +100,13 @@ async def test_calls_before_and_after_the_handshake(new_server, new_broker, call
 
 
 async def test_call_during_a_reconnection_stays_behind_the_backlog(new_server, new_broker, calls):
-    server = await new_server(**CURRENT)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(
         server, await new_server(silent=True)
     )  # A single address would get a spare connection.
     await broker.wait_ready(5)
     calls.start(broker, WINDOW + 10)
-    await soon(lambda: sum(each.opcode == frames.W for each in server.log) == WINDOW)
+    await soon(lambda: sum(each.opcode == frames.Q for each in server.log) == WINDOW)
     server.hold_first_line, server.answer = True, keep_waiting
     for session in server.open_sessions:
         session.end()
@@ -120,7 +118,7 @@ async def test_call_during_a_reconnection_stays_behind_the_backlog(new_server, n
 
 
 async def test_calls_do_not_move_to_the_loops_own_connection_midway(new_server, new_broker, calls):
-    server = await new_server(**CURRENT, answer=keep_waiting)
+    server = await new_server(scripts_inspections=True, answer=keep_waiting)
     broker = new_broker(server)
     await asyncio.to_thread(broker.wait_ready_sync, 5)  # so the loop starts without a connection of its own
     calls.start(broker, FAST_PATH_CALLS)
@@ -148,7 +146,7 @@ async def test_busy_key_returns_to_the_loops_own_connection(busy_seat, calls):
 
 
 async def test_calls_do_not_move_to_a_connection_that_opens_sooner(new_server, new_broker, calls):
-    server = await new_server(**CURRENT, hold_first_line=True, answer=keep_waiting)
+    server = await new_server(scripts_inspections=True, hold_first_line=True, answer=keep_waiting)
     broker = new_broker(server)
     calls.start(broker, 10)
     await soon(lambda: len(server.open_sessions) == 2)
@@ -185,7 +183,7 @@ async def test_key_sets_share_one_probe(busy_seat, calls):
 
 
 async def test_other_key_does_not_wait_for_the_loops_own_connection(new_server, new_broker, calls):
-    server = await new_server(**CURRENT, hold_first_line=True, answer=keep_waiting)
+    server = await new_server(scripts_inspections=True, hold_first_line=True, answer=keep_waiting)
     broker = new_broker(server)
     calls.start(broker, 1)
     await soon(lambda: len(server.open_sessions) == 2)

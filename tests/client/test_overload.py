@@ -15,21 +15,18 @@ from ticketing.protocol import frames
 from ticketing.protocol.handshake import first_line
 from ticketing.units import SECOND
 
-CURRENT = {"scheduling": True, "inspection": True, "exact_waits": True}
-
 
 def start(broker, wait):
     return asyncio.ensure_future(broker.lock("seat", wait=wait).acquire())
 
 
-@pytest.mark.parametrize("exact_waits", [True, False])
-async def test_short_first_wait_outlasts_the_handshake(new_server, new_broker, clock, exact_waits):
-    server = await new_server(**CURRENT | {"exact_waits": exact_waits}, hold_first_line=True)
+async def test_short_first_wait_outlasts_the_handshake(new_server, new_broker, clock):
+    server = await new_server(scripts_inspections=True, hold_first_line=True)
     lock = start(new_broker(server), 0.001)
     await soon(lambda: any(session.open for session in server.sessions))
     await clock.jump(0.2)
     next(session for session in server.sessions if session.open).send(first_line(server.address))
-    (await server.next(frames.W)).grant(7)
+    (await server.next(frames.Q)).grant(7)
     ticket = await lock
     ticket.detach()
     assert ticket.token == 7
@@ -43,13 +40,13 @@ async def test_short_first_wait_ends_if_the_handshake_does_not(new_server, new_b
 
 
 async def test_slow_leader_that_serves_others_gives_a_plain_timeout(new_server, new_broker, clock):
-    server = await new_server(**CURRENT)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     await broker.wait_ready(5)
     late, served = start(broker, 0.2), start(broker, 5)
-    await server.next(frames.W)
+    await server.next(frames.Q)
     await clock.jump(0.5)
-    (await server.next(frames.W)).grant(7)
+    (await server.next(frames.Q)).grant(7)
     (await served).detach()
     await clock.jump(0.25)
     (await server.next(frames.INSPECT)).busy()
@@ -60,11 +57,11 @@ async def test_slow_leader_that_serves_others_gives_a_plain_timeout(new_server, 
 
 
 async def test_slow_cancel_does_not_close_a_session_that_serves(new_server, new_broker, clock):
-    server = await new_server(**CURRENT)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     await broker.wait_ready(5)
     leaving, served = start(broker, 30), start(broker, 30)
-    _, request = await server.next(frames.W), await server.next(frames.W)
+    _, request = await server.next(frames.Q), await server.next(frames.Q)
     leaving.cancel()
     cancel = await server.next(frames.CANCEL)
     await clock.jump(2.8)
@@ -92,7 +89,7 @@ def test_only_lasting_saturation_refuses(length, arrived_s, delay_s, wait_s, ref
 
 
 def refuse(request):
-    if request.opcode == frames.W:
+    if request.opcode == frames.Q:
         request.session.send(frames.encode_queue_full(request.ident, request.key))
     else:
         request.busy()
@@ -106,7 +103,7 @@ async def fill_window(server, broker):
 
 
 async def test_saturated_broker_refuses_impatient_calls_until_it_has_caught_up(new_server, new_broker, clock):
-    server = await new_server(**CURRENT)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     calls = [*await fill_window(server, broker), start(broker, 60)]
     await clock.advance(2.1, server)
@@ -130,7 +127,7 @@ async def test_saturated_broker_refuses_impatient_calls_until_it_has_caught_up(n
 
 
 async def test_wait_in_the_backlog_ends_on_time_if_the_leader_is_silent(new_server, new_broker, clock):
-    server = await new_server(**CURRENT)
+    server = await new_server(scripts_inspections=True)
     broker = new_broker(server)
     calls, late = await fill_window(server, broker), start(broker, 1)
     await clock.advance(1.6, server)
@@ -149,14 +146,14 @@ async def test_backlog_survives_work_that_blocks_the_loop(new_server, new_broker
         clock.time_ns += SECOND // 125  # A whole window of this puts the session in doubt.
         server.read_now()
 
-    server = await new_server(**CURRENT, answer=refuse)
+    server = await new_server(scripts_inspections=True, answer=refuse)
     broker = new_broker(server)
     await broker.wait_ready(5)
     await asyncio.gather(*(work() for _ in range(3 * WINDOW)))
 
 
 async def test_full_queue_matches_both_handlers(new_server, new_broker):
-    broker = new_broker(await new_server(**CURRENT, answer=refuse))
+    broker = new_broker(await new_server(scripts_inspections=True, answer=refuse))
     for handler in (ServerBusy, LockTimeout):
         for call in (start(broker, 2), asyncio.to_thread(broker.lock("seat", wait=2).acquire_sync)):
             with pytest.raises(handler, match="refuse_in_rush") as caught:
@@ -179,7 +176,9 @@ async def test_refused_and_cancelled_calls_leave_no_cycles(new_server, new_broke
             async with asyncio.timeout(0.01):
                 await broker.acquire("seat", 5, 30, 0)
 
-    broker = new_broker(await new_server(**CURRENT, answer=keep_waiting if cancelled else refuse))
+    broker = new_broker(
+        await new_server(scripts_inspections=True, answer=keep_waiting if cancelled else refuse)
+    )
     await broker.wait_ready(5)
     while gc.collect():  # Finalizers of earlier tests' garbage can leave more of it.
         pass

@@ -314,24 +314,6 @@ async def test_unsettled_after_an_unanswered_background_release(new_server, new_
     assert await broker.settled(0)
 
 
-@pytest.mark.parametrize("cancelled", [True, False])
-async def test_unsettled_after_a_lost_acquire_on_a_legacy_server(new_server, new_broker, clock, cancelled):
-    server = await new_server(extended=False)
-    broker = new_broker(server)
-    assert await broker.wait_ready(5)
-    call = asyncio.ensure_future(acquiring(broker, wait=0, lease=20))
-    request = await server.next(frames.ACQUIRE)
-    if cancelled:
-        call.cancel()
-    else:
-        request.session.end()
-    with pytest.raises((Indeterminate, IndeterminateCancelledError)):
-        await call
-    assert not await broker.settled(0)
-    await clock.jump(31)
-    assert await broker.settled(0)
-
-
 @pytest.mark.parametrize("closes", [False, True])
 async def test_unsettled_after_a_cancelled_unanswered_release(new_server, new_broker, clock, closes):
     server = await new_server()

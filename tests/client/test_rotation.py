@@ -73,11 +73,12 @@ async def test_new_addresses_are_used_and_an_invalid_file_changes_nothing(new_se
             session.end()
         await locks(broker)
         assert "keeping the previous" in caplog.text
-        configure(tmp_path, new)
+        configure(tmp_path, old, new)
         await old.stop()
         await locks(broker)
         assert new.log
-        assert broker.connection_errors() == {}
+        configure(tmp_path, new)
+        await soon(lambda: broker.connection_errors() == {})
 
 
 async def test_file_overrides_neither_options_nor_tls(new_server, tmp_path):

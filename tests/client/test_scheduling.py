@@ -15,8 +15,8 @@ from ticketing.protocol import frames
 @pytest.fixture
 async def nodes(new_server, new_broker):
     """A leader, a follower and a broker that is connected to both."""
-    leader = await new_server(scheduling=True)
-    follower = await new_server(scheduling=True, leader=leader.address)
+    leader = await new_server()
+    follower = await new_server(leader=leader.address)
     broker = new_broker(leader, follower)
     assert await broker.wait_ready(5)
     await soon(lambda: len(dispatcher_of(broker).pool.sessions) == 2)
@@ -35,7 +35,7 @@ async def release(server, ticket):
 async def test_repeated_request_keeps_its_position(nodes, clock, cause):
     old, new, broker = nodes
     call = asyncio.create_task(broker.lock("key", wait=600).acquire())
-    first = await old.next(frames.W)
+    first = await old.next(frames.Q)
     _, _, position, now_us = first.options
     assert position == now_us
     await clock.jump(1)
@@ -56,7 +56,7 @@ async def test_repeated_request_keeps_its_position(nodes, clock, cause):
         await run_pending()
         assert new.quiet
         cancel.not_held()
-    second = await new.next(frames.W)
+    second = await new.next(frames.Q)
     assert second.ident != first.ident
     assert second.options[2] == position <= second.options[3] - 1_000_000
     second.grant(5)
@@ -70,7 +70,7 @@ async def test_plain_acquire_keeps_its_position_through_a_transfer(nodes, clock)
     await clock.jump(1)
     first.not_leading()
     new.broadcast(frames.encode_leader(new.address))
-    second = await new.next(frames.W)
+    second = await new.next(frames.Q)
     assert second.options[3] - second.options[2] >= 1_000_000
     second.grant(5)
     await release(new, await call)
@@ -88,7 +88,7 @@ async def test_new_leader_is_dialled_without_back_off(nodes, monkeypatch):
 async def test_key_set_is_one_request_and_one_release(nodes):
     leader, _, broker = nodes
     call = asyncio.create_task(broker.lock_all(iter("bab")).acquire())
-    request = await leader.next(frames.W)
+    request = await leader.next(frames.Q)
     assert request.options[:2] == ([b"b", b"a"], 0)
     request.grant(5)
     ticket = await call
@@ -112,7 +112,7 @@ async def test_key_set_decorator(nodes, keys):
 async def test_permit_needs_a_slot_below_the_limit(nodes, slot):
     leader, _, broker = nodes
     call = asyncio.create_task(broker.semaphore("jobs", 3, wait=0).acquire())
-    request = await leader.next(frames.W)
+    request = await leader.next(frames.Q)
     assert request.options[:2] == ([b"jobs"], 3)
     if slot is None:
         request.grant(5)
@@ -135,15 +135,6 @@ async def test_refusal_is_not_retried(nodes, encode, error):
     with pytest.raises(error):
         await broker.semaphore("jobs", 3).acquire()
     assert len(leader.log) == 1
-
-
-async def test_old_server_is_sent_no_set_or_semaphore(new_server, new_broker):
-    server = await new_server()
-    broker = new_broker(server)
-    for lock in broker.lock_all(["a", "b"]), broker.semaphore("jobs", 1):
-        with pytest.raises(Unsupported):
-            await lock.acquire()
-    assert not server.log
 
 
 async def test_clock_is_sampled_on_connect_and_on_keep_alives(nodes, clock):

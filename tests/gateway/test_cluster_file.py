@@ -51,7 +51,7 @@ def dead_address(*, silent=False):
 async def test_first_request_after_a_move_reaches_the_node(cluster, start, write, events, key, silent):
     with dead_address(silent=silent) as old:
         api = await start(cluster, file=following(write(old)), check_s=3)
-        write(cluster.nodes[0].spec.client)
+        write(old, cluster.nodes[0].spec.client)
         await soon(lambda: "configuration changed" in events)
         await api.ok("acquire", key=key)
 
@@ -59,7 +59,7 @@ async def test_first_request_after_a_move_reaches_the_node(cluster, start, write
 async def test_first_readiness_check_after_a_move_passes(cluster, start, write, events):
     with dead_address() as old:
         api = await start(file=following(write(old)))
-        write(cluster.nodes[0].spec.client)
+        write(old, cluster.nodes[0].spec.client)
         await soon(lambda: "configuration changed" in events)
         assert (await api.request("GET", "/readyz")).code == "ok"
 
@@ -68,7 +68,7 @@ async def test_wrong_address_does_no_harm_while_the_nodes_answer(cluster, start,
     api = await start(cluster, file=following(write(cluster.nodes[0].spec.client)))
     with dead_address() as wrong:
         write(wrong)
-        await soon(lambda: "configuration changed" in events)
+        await soon(lambda: "configuration ignored" in events)
         await api.ok("acquire", key=key)
         assert (await api.request("GET", "/readyz")).code == "ok"
 
@@ -79,24 +79,20 @@ async def test_wrong_token_does_not_switch_the_addresses(cluster, start, write, 
     file = following(write(address))
     api = await start(cluster, file=file)
     with dead_address() as wrong:
-        write(wrong)
+        write(wrong, address)
         await soon(lambda: "configuration changed" in events)
         assert await api.using("wrong").code("inspect", key="a") == "auth"
-    assert file.reload_broker("").addrs == (address,)
+    assert file.routes()[0].addrs == (address,)
 
 
 @pytest.mark.process
-async def test_gateway_returns_to_the_addresses_that_worked_last(cluster, start, write, events):
-    with dead_address() as first, dead_address() as wrong:
-        file = following(write(first))
-        api = await start(cluster, file=file, check_s=3)
-        write(cluster.nodes[0].spec.client)
-        await soon(lambda: "configuration changed" in events)
-        await api.ok("inspect", key="a")
-        write(wrong)
-        await soon(lambda: events.count("configuration changed") == 2)
-        assert file.reload_broker("").addrs == (cluster.nodes[0].spec.client,)
-        assert (await api.request("GET", "/readyz")).code == "ok"
+async def test_file_may_name_only_a_node_that_the_cluster_announced(cluster, start, write, events):
+    address = cluster.nodes[0].spec.client
+    api = await start(cluster, file=following(write(address.replace("127.0.0.1", "localhost"))))
+    write(address)
+    await soon(lambda: "configuration ignored" in events)
+    await api.ok("inspect", key="a")
+    await soon(lambda: "configuration changed" in events)
 
 
 async def test_broker_adds_a_moved_node_and_keeps_the_old_one_until_that_route_fails(start, write, events):
@@ -125,11 +121,11 @@ async def test_mode_that_has_worked_never_becomes_weaker(start, write, events, t
     file = following(write("127.0.0.1:1"))
     await start(file=file)
     for port, mode in enumerate([ca, "off", "insecure-skip-verify"], 2):
-        write(f"127.0.0.1:{port}", tls=mode)
+        write(f"127.0.0.1:{port}", "127.0.0.1:1", tls=mode)
         await soon(lambda: events)
         events.clear()
         file.record_success(file.routes()[-1])
-        assert file.reload_broker("") == ((f"127.0.0.1:{port}",), "", ca)
+        assert file.reload_broker("") == ((f"127.0.0.1:{port}", "127.0.0.1:1"), "", ca)
 
 
 @pytest.mark.process
@@ -154,33 +150,15 @@ async def test_file_of_another_cluster_takes_no_caller_away_even_in_an_outage(cl
         file = following(write(node.spec.client))
         api = await start(own, file=file, check_s=5)
         write(cluster.nodes[0].spec.client)
-        await soon(lambda: "configuration changed" in events)
+        await soon(lambda: "configuration ignored" in events)
         stop_nodes([node])
-        await api.request("GET", "/readyz")
-        assert await api.code("inspect", key="a") == "unavailable"
+        assert (await api.request("GET", "/readyz")).code == "unavailable"
+        assert await api.using(cluster.cluster.client_token).code("inspect", key="a") == "unavailable"
+        assert events.count("configuration ignored") == 1
         assert file.reload_broker("").addrs == (node.spec.client,)
         node.start()
         own.wait_for(own.view, "the node")
         await api.ok("inspect", key="a")
-
-
-@pytest.mark.process
-async def test_other_cluster_that_accepts_a_caller_takes_over_in_an_outage(cluster, start, write, events):
-    """The HTTP guide warns of this."""
-    with DevCluster(1) as own:
-        own.wait_for(own.view, "the node")
-        file = following(write(own.nodes[0].spec.client))
-        api = await start(own, file=file, check_s=5, recheck_s=0.1)
-        grant = await api.ok("acquire", key="a", lease=200)
-        write(cluster.nodes[0].spec.client)
-        await soon(lambda: "configuration changed" in events)
-        await api.ok("extend", **grant)
-
-        stop_nodes(own.nodes)
-        await api.using(cluster.cluster.client_token).ok("inspect", key="a")
-        own.nodes[0].start()
-        own.wait_for(own.view, "the node")
-        await eventually(lambda: api.code("extend", **grant), "auth")
 
 
 @pytest.mark.parametrize("text", [None, "addrs = [", 'addrs = ["127.0.0.1:2"]\ntls = "client.toml"'])
@@ -193,7 +171,7 @@ async def test_unusable_file_changes_nothing_until_it_is_corrected(start, write,
     await start(file=file)
     await soon(lambda: events)
     assert file.reload_broker("own") == (("127.0.0.1:1",), "own", "off")
-    write("127.0.0.1:3")
+    write("127.0.0.1:1", "127.0.0.1:3")
     await soon(lambda: "configuration changed" in events)
     assert events == ["configuration unusable", "configuration changed"]
 
@@ -223,7 +201,7 @@ async def test_command_moves_its_open_sessions():
         (node,) = cluster.nodes
         with dead_address() as new:
             stop_nodes([node])
-        for file in (node.file, cluster.config):
-            file.write_text(file.read_text().replace(node.spec.client, new))
+        for file, text in ((node.file, new), (cluster.config, f"{node.spec.client}, {new}")):
+            file.write_text(file.read_text().replace(node.spec.client, text))
         node.start()
         await eventually(lambda: api.code("extend", **grant), "ok")

@@ -19,7 +19,7 @@ async def test_only_a_leader_with_a_majority_refuses_a_request(start, wait, has_
             request.busy()
 
     server = Server()
-    server.scheduling, server.inspection, server.answer = True, True, answer
+    server.scripts_inspections, server.answer = True, answer
     server.tokens = ("secret",)
     await server.start()
     try:
@@ -31,13 +31,13 @@ async def test_only_a_leader_with_a_majority_refuses_a_request(start, wait, has_
 
 async def test_a_refusal_in_a_rush_is_a_timeout(start):
     def answer(request):
-        if request.opcode == frames.W:
+        if request.opcode == frames.Q:
             request.session.send(frames.encode_queue_full(request.ident, request.key))
         else:
             request.busy()
 
     server = Server()
-    server.scheduling = server.inspection = server.exact_waits = True
+    server.scripts_inspections = True
     server.answer, server.tokens = answer, ("secret",)
     await server.start()
     try:

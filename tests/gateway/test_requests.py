@@ -14,11 +14,11 @@ from ticketing.client import TicketError
 from ticketing.gateway.openapi import document
 from ticketing.gateway.problems import problem_for
 from ticketing.gateway.settings import GatewayLimits
-from ticketing.protocol.handshake import Banner, build_banner
+from ticketing.protocol.handshake import build_banner, parse_banner
 
 JSON = {"Content-Type": "application/json"}
-MEMBER = Banner("n" * 16, domain="1.0123456789abcdef")
-FUTURE = MEMBER._replace(domain=f"{1 << 60}.0123456789abcdef")
+MEMBER = parse_banner(b"TICKETING/1+x+w+r+i+m+f+d=1.0123456789abcdef " + b"n" * 16)
+FUTURE = MEMBER._replace(domain=f"{1 << 60}.0123456789abcdef", first_token=None)
 
 
 def problem_in(response):
@@ -141,11 +141,21 @@ async def test_failed_handler_gets_problem_details(start, events, monkeypatch):
         (build_banner(MEMBER._replace(leaderless=True)), False, "unavailable"),
         (build_banner(FUTURE), False, "unavailable"),
         (build_banner(FUTURE), True, "ok"),
-        (build_banner(Banner("n" * 16)), False, "unavailable"),
+        (build_banner(MEMBER._replace(domain=None)), False, "unavailable"),
+        (build_banner(MEMBER._replace(queue_full=False)), False, "unavailable"),
         (b"SSH-2.0\n", False, "unavailable"),
         (b"", False, "unavailable"),
     ],
-    ids=["member", "no leader", "future", "future allowed", "not formed", "another service", "closes"],
+    ids=[
+        "member",
+        "no leader",
+        "future",
+        "future allowed",
+        "not formed",
+        "too old",
+        "another service",
+        "closes",
+    ],
 )
 async def test_readiness_needs_a_working_cluster(start, events, banner, allow_future, code):
     def greet(_, writer):

@@ -43,7 +43,15 @@ def test_pipe_is_not_read_again(file):
 async def test_broker_of_a_job_follows_the_file_and_survives_its_loss(file):
     async with open_broker(client_settings(ConnectionFlags(config=str(file)))) as broker:
         access = broker._settings.access
+        access.known.add(NEW)  # as a leader hint does
         for change in (move_the_node, os.unlink):
             change(file)
             access.reload()
             assert access.addresses == (NEW,)
+
+
+async def test_broker_of_a_job_ignores_a_file_without_a_known_address(file):
+    async with open_broker(client_settings(ConnectionFlags(config=str(file)))) as broker:
+        move_the_node(file)
+        broker._settings.access.reload()
+        assert broker._settings.access.addresses == (OLD,)

@@ -368,12 +368,6 @@ def test_a_banner_is_bounded() -> None:
     assert client.outcome == "protocol"
 
 
-def test_legacy_server_needs_no_first_line() -> None:
-    client = ClientHandshake("s3cret")
-    assert client.feed(b"TICKETING/1 " + NONCE.encode() + b"\nL10.0.0.2:5225\n") == digest("s3cret", NONCE)
-    assert (client.outcome, client.leader, client.rest) == ("ready", None, b"L10.0.0.2:5225\n")
-
-
 first_bytes = st.lists(
     st.sampled_from(
         [

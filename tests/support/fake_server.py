@@ -88,6 +88,7 @@ class Request(NamedTuple):
 
     session: ServerSession
     opcode: int
+    """`Q` for every acquire, because timing decides whether a plain one is sent as `W`. That has `options`."""
     wait: int
     lease: int
     ident: int
@@ -96,11 +97,8 @@ class Request(NamedTuple):
     """For `W`: keys, limit, first_us and now_us."""
 
     def grant(self, token, waited_ms=0):
-        if self.opcode in (frames.Q, frames.W):
-            self.session.send(frames.encode_granted_waited(token, self.ident, waited_ms, self.key))
-        else:
-            assert self.opcode == frames.ACQUIRE
-            self.session.send(frames.encode_granted(token, self.ident, self.key))
+        assert self.opcode == frames.Q
+        self.session.send(frames.encode_granted_waited(token, self.ident, waited_ms, self.key))
 
     def timeout(self):
         self.session.send(frames.encode_timeout(self.ident, self.key))
@@ -155,14 +153,15 @@ class ServerSession(asyncio.Protocol):
         banner = server.banner or build_banner(
             Banner(
                 nonce,
-                extended=server.extended,
-                scheduling=server.scheduling,
-                inspection=server.inspection,
-                exact_waits=server.exact_waits,
-                readers=server.exact_waits,
+                extended=True,
+                scheduling=True,
+                readers=True,
+                inspection=True,
+                exact_waits=True,
+                queue_full=True,
                 standalone=server.standalone,
-                domain=server.domain if server.extended else None,
-                node_address=server.address if server.extended else None,
+                domain=server.domain,
+                node_address=server.address,
             )
         )
         self._handshake = ServerHandshake(banner, nonce, server.tokens)
@@ -186,7 +185,7 @@ class ServerSession(asyncio.Protocol):
                 self.end()
                 return
             self.open = True
-            if self.server.extended and not self.server.hold_first_line:
+            if not self.server.hold_first_line:
                 leader = self.server.leader
                 self.send(first_line(self.server.address if leader == OWN else leader))
             data = self._handshake.rest
@@ -197,12 +196,22 @@ class ServerSession(asyncio.Protocol):
             if opcode == frames.HELLO:
                 self.hello = key
                 continue
+            if opcode == frames.READS_QUEUE_FULL:
+                continue
             options = frames.split_w(key) if opcode == frames.W else None
             if options and ident == 0:
                 self.clock_samples.append(options[3])
                 continue
             self.server.receive(
-                Request(self, opcode, wait, lease, ident, frames.reply_key(opcode, key), options)
+                Request(
+                    self,
+                    frames.Q if options else opcode,
+                    wait,
+                    lease,
+                    ident,
+                    frames.reply_key(opcode, key),
+                    options,
+                )
             )
         assert self._decoder.problem is None, self._decoder.detail
 
@@ -239,10 +248,8 @@ class Server:
 
     def __init__(self):
         self.address = ""
-        self.extended = True
-        self.scheduling = False
-        self.inspection = False
-        self.exact_waits = False
+        self.scripts_inspections = False
+        """Whether the test sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN
@@ -280,6 +287,9 @@ class Server:
         await run_pending()
 
     def receive(self, request):
+        if request.opcode == frames.INSPECT and not self.scripts_inspections:
+            request.busy()
+            return
         self.log.append(request)
         if self.answer is not None:
             self.answer(request)

@@ -9,6 +9,7 @@ import time
 from ticketing.admin import names
 from ticketing.client import TicketError
 from ticketing.client.net.domain import DomainMatch, DomainTracker, dated_ahead
+from ticketing.client.net.reasons import TOO_OLD
 from ticketing.client.options import tls
 from ticketing.gateway.cluster_file import Route
 from ticketing.gateway.settings import GatewaySettings
@@ -79,6 +80,8 @@ class Readiness:
             return f"{address}: no response; check the node and the gateway's --tls"
         except (OSError, ValueError) as error:
             return f"{address}: {error}"
+        if not banner.is_complete:
+            return f"{address}: {TOO_OLD.detail}"
         if not banner.domain:
             return f"{address}: not in a formed cluster; run `ticketing status`"
         if banner.leaderless:

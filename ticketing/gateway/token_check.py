@@ -46,7 +46,7 @@ def routes_of(settings: GatewaySettings) -> list[Route]:
 
 def new_broker(settings: GatewaySettings, route: Route, token: str) -> TicketBroker:
     """Create a broker without connecting it."""
-    return TicketBroker(
+    broker = TicketBroker(
         route.addrs,
         token=token,
         tls=route.tls,
@@ -54,6 +54,9 @@ def new_broker(settings: GatewaySettings, route: Route, token: str) -> TicketBro
         logger=silent_logger(),
         allow_future_domain=settings.allow_future_domain,
     )
+    if settings.file is not None:
+        broker._settings.access.known = settings.file.known
+    return broker
 
 
 async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBroker:
@@ -64,13 +67,7 @@ async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBrok
     except ProblemError as error:
         if error.problem is not Problem.UNAVAILABLE or not others:
             raise
-        (second,) = others
-        if second.shares_a_node_with(first):
-            return await _connect(settings, second, token, log)
-        # This route may lead to another cluster, whose rejection says nothing about the token.
-        with contextlib.suppress(ProblemError):
-            return await _connect(settings, second, token, log)
-        raise
+        return await _connect(settings, others[0], token, log)
 
 
 async def _connect(settings: GatewaySettings, route: Route, token: str, log: Log) -> TicketBroker:

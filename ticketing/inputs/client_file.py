@@ -39,7 +39,7 @@ class Access(NamedTuple):
 
     addrs: tuple[str, ...]
     token: str
-    """Exactly as configured; see `token_spellings`."""
+    """Exactly as configured; see `parse_token`."""
     tls: str
     file: Path | None
     """The `client.toml` that was read. Flags and variables that give every setting leave none to read."""

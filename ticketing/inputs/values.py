@@ -57,8 +57,8 @@ def parse_token(text: str) -> str:
 def token_spellings(text: str) -> tuple[str, ...]:
     """Return the trimmed token, followed by the exact one if it differs.
 
-    A deployed token may really end in a space. Nodes therefore accept both spellings of a configured token,
-    and clients try the second spelling when a node rejects the first.
+    A deployed token may really end in a space, and the published client sends it as it is. Nodes therefore accept
+    both spellings of a configured token.
     """
     return tuple(dict.fromkeys((parse_token(text), text)))
 

@@ -104,6 +104,13 @@ class Banner(NamedTuple):
     queue_full: bool = False
     """`+f`: the server supports the request and the reply `F`."""
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether the server supports every frame and option that the client library sends."""
+        return all(
+            (self.extended, self.scheduling, self.readers, self.inspection, self.exact_waits, self.queue_full)
+        )
+
 
 def parse_domain(text: str) -> tuple[int, int] | None:
     """Return (first token, domain id), or None unless `text` is exactly `<first token>.<16 hex digits>`."""
@@ -159,8 +166,8 @@ def build_banner(banner: Banner) -> bytes:
 def parse_banner(line: bytes) -> Banner:
     """Parse a banner without its newline. Raises BannerError if the client must refuse it.
 
-    Everything after the first space is the nonce. Legacy servers send no fields, and unknown fields are ignored. An
-    invalid known field is refused, because domain and address decide which node a client follows.
+    Everything after the first space is the nonce. Unknown fields are ignored. An invalid known field is refused,
+    because domain and address decide which node a client follows.
     """
     head, _, nonce_bytes = line.partition(b" ")
     if not head.startswith(b"TICKETING/"):
@@ -346,8 +353,7 @@ class ClientHandshake(_Handshake):
     """The client side. The caller sends whatever `feed` returns and acts on `outcome`.
 
     With `ready`, `banner` and `leader` are set and `rest` goes to a `ReplyDecoder`. Otherwise the outcome is
-    `protocol` or one of ERROR_REASONS. A legacy server (no `+x`) sends no first line, so the session is ready once
-    the response exists, and a refusal arrives later as an `E` frame.
+    `protocol` or one of ERROR_REASONS.
     """
 
     __slots__ = ("_token", "banner", "leader", "outcome")
@@ -388,8 +394,6 @@ class ClientHandshake(_Handshake):
             return b""
         self._step(Event.BANNER)
         self._step(Event.RESPONSE)
-        if not self.banner.extended:
-            self._accept(None)
         return digest(self._token, self.banner.nonce)
 
     def _read_verdict(self, line: bytes) -> None:

@@ -109,21 +109,21 @@ def test_blocking_try_lock_outwaits_its_own_release(threaded, broker):
 async def test_refusal_behind_an_own_release_is_repeated(
     new_server, new_broker, kind, refusal, answered_first
 ):
-    server, counters = await new_server(scheduling=True), Counters()
+    server, counters = await new_server(), Counters()
     broker = new_broker(server, on_event=counters)
     first = asyncio.create_task(block(LOCKS[kind](broker, confirm_release=False)))
-    grant(await server.next(frames.W), 1)
+    grant(await server.next(frames.Q), 1)
     await first
     release = await server.next(frames.RELEASE)
     # A set is released by its first key and blocks its others too. A quota concerns every key.
     key = "unrelated" if refusal == "busy" else "other" if kind == "set" else "key"
     second = asyncio.create_task(block(broker.lock(key, wait=0, confirm_release=False)))
-    refuse = getattr(await server.next(frames.W), refusal)
+    refuse = getattr(await server.next(frames.Q), refusal)
     for step in (release.released, refuse) if answered_first else (refuse, release.released):
         await run_pending()
         assert server.quiet
         step()
-    (await server.next(frames.W)).grant(2)
+    (await server.next(frames.Q)).grant(2)
     assert (await second).token == 2
     (await server.next(frames.RELEASE)).released()
     assert counters.failed == {}

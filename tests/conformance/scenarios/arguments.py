@@ -122,11 +122,3 @@ async def common_address_spellings_are_accepted(ctx: Context) -> None:
         server = await ctx.server()
         broker = await ctx.broker(addrs=[spelling.format(server.address)])
         assert (await ctx.held(server, broker)).key == "key", spelling
-
-
-@scenario("client-library")
-async def a_padded_client_token_matches_the_trimmed_or_the_exact_one(ctx: Context) -> None:
-    padded = "\ufeffsecret \n"
-    for accepted in ("secret", padded):
-        broker = await ctx.broker(await ctx.server(tokens=(accepted,)), token=padded)
-        assert await broker.ready(), accepted

@@ -11,10 +11,9 @@ from tests.conformance.scenarios.tls import tls_context
 from tests.conformance.server import Server
 
 
-def write_config(path: Path, server: Server, **settings: str) -> Path:
-    lines = [
-        f"{key} = {json.dumps(value)}\n" for key, value in {"addrs": [server.address], **settings}.items()
-    ]
+def write_config(path: Path, *servers: Server, **settings: str) -> Path:
+    addrs = [server.address for server in servers]
+    lines = [f"{key} = {json.dumps(value)}\n" for key, value in {"addrs": addrs, **settings}.items()]
     path.touch(0o600)
     path.write_text("".join(lines))
     return path
@@ -55,7 +54,7 @@ async def a_holder_picks_up_new_addresses(ctx: Context) -> None:
     old, new = await ctx.server(answers=serve), await ctx.server(answers=serve)
     config = write_config(ctx.path("client.toml"), old)
     ticket = await (await ctx.configured_broker(config)).ticket()
-    write_config(config, new)
+    write_config(config, old, new)
     await old.stop()
     await new.opened()
     assert await ticket.released()

@@ -24,6 +24,7 @@ from ticketing.client.errors import (
     _QueueFullInOutage,
 )
 from ticketing.client.net.dispatcher import Dispatcher
+from ticketing.client.net.reasons import TOO_OLD
 from ticketing.client.net.requests import (
     BUSY_WITHOUT_QUORUM,
     CLOSED,
@@ -96,6 +97,8 @@ def refusal_error(dispatcher: Dispatcher) -> TicketError:
     refusal = dispatcher.pool.refusal
     if refusal is None or refusal.kind == AUTH_FAILED:
         return AuthError(dispatcher.settings.access.describe_rejection())
+    if refusal == TOO_OLD:
+        return Unsupported(f"cannot use any address: {refusal.detail}")
     kind = TicketErrorKind.PROTOCOL if refusal.kind == PROTOCOL else TicketErrorKind.IO
     return TicketError(kind, f"cannot use any address: {refusal.detail}")
 

@@ -16,7 +16,6 @@ from ticketing.client.errors import (
     LockTimeout,
     NotConnected,
     ServerBusy,
-    Unsupported,
 )
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.key_state import KeyState, key_state
@@ -69,13 +68,9 @@ async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, wit
             while not dispatcher.closing:
                 if pool.refusal is not None:
                     raise refusal_error(dispatcher)
-                if not pool.is_ready:
+                if pool.leader_session is None:
                     await dispatcher.wait_ready(SECOND)
                     continue
-                if pool.leader_session is None or not pool.leader_session.banner.inspection:
-                    raise Unsupported(
-                        f"cannot inspect '{escaped(key)}': the leader is too old; upgrade all nodes"
-                    )
                 response = await pool.leader_session.inspect(key, version, token)
                 if response == DENIED:
                     raise AccessDenied(f"cannot inspect '{escaped(key)}': " + OUT_OF_SCOPE)
@@ -112,7 +107,7 @@ async def explain_timeout(
 ) -> LockTimeout:
     """Return a timeout that names the holder or the blocking key if the leader says so at once, or else this one."""
     session = dispatcher.pool.leader_session
-    if plain.unavailable or isinstance(plain, ServerBusy) or session is None or not session.banner.inspection:
+    if plain.unavailable or isinstance(plain, ServerBusy) or session is None:
         return plain
     futures = dispatcher.explanations.ask(session, keys, began_ns, dispatcher.clock())
     if not all(map(asyncio.Future.done, futures)):

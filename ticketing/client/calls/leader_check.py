@@ -33,13 +33,12 @@ async def end_wait(dispatcher: Dispatcher, request: Acquire, *, serving: bool) -
     assert request.session is not None
     outcome = SILENT
     # The session has already allowed for the leader's own timeout, but a leader that is `serving` may be behind.
-    if serving or not request.leader_ends_wait:
-        # The request stays open meanwhile, so that the shortest wait still gets a free key.
+    if serving:
         request.future, check = dispatcher.loop.create_future(), request.session.check_leader(request)
         while await _is_behind(dispatcher, request.session, request.future, check):
             pass  # The session's response timeout bounds this.
         # `acquire` promises `Indeterminate` if the leader owed it a response.
-        if _passed(check) and (request.claim or not request.leader_ends_wait):
+        if _passed(check) and request.claim:
             outcome = NOT_GRANTED
     if request.state == SENT:
         dispatcher.abandon(request)
@@ -49,13 +48,9 @@ async def end_wait(dispatcher: Dispatcher, request: Acquire, *, serving: bool) -
 
 async def check_busy(dispatcher: Dispatcher, request: Acquire) -> None:
     """Change the outcome of a try-acquire that got `B`, if the cause is an outage."""
-    assert request.session is not None
     # Not the request's session: if that is a direct connection, another thread may have borrowed it by now.
-    if (session := dispatcher.pool.leader_session) is None:
-        passed = not request.session.extended
-    elif not session.banner.inspection:
-        passed = True
-    else:
+    passed = False
+    if (session := dispatcher.pool.leader_session) is not None:
         check = session.check_leader(request)
         passed = await _is_behind(dispatcher, session, check) or _passed(check)
     if not (passed or dispatcher.closing):

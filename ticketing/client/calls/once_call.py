@@ -23,7 +23,6 @@ from ticketing.client.errors import (
     OUT_OF_SCOPE,
     AccessDenied,
     BrokerClosed,
-    Indeterminate,
     InsufficientLease,
     LockTimeout,
     ServerBusy,
@@ -150,8 +149,6 @@ class OnceCall(LockCall):
         if isinstance(error, InsufficientLease):
             releases = [each for each in list(dispatcher.retries.open) if each.opcode == RELEASE]
             undo = next((each for each in reversed(releases) if each.key == key), None)
-        elif isinstance(error, Indeterminate) and undo is None and not dispatcher.closing:
-            return False  # legacy servers have no cancel
         while not dispatcher.closing:
             await asyncio.sleep(PAUSE_S)
             if (now := dispatcher.clock()) >= self._deadline_ns:

@@ -116,7 +116,6 @@ class DirectConnection:
             not (data or self._unwanted)
             and now < session.health.trusted_until_ns
             and leader is self._leader
-            and (session.supports_all or claim is None or session.supports(claim))
             # Read first: an acquire would be indeterminate on a connection that has already closed.
             and (claim is None or self._unconfirmed or not self.transport.poll(0))
         ):

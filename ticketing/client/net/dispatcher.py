@@ -33,7 +33,7 @@ from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.stalls import stalls_of
-from ticketing.protocol.frames import AUTH_FAILED, CANCEL, NOT_HELD, RELEASE, RELEASED, UNSUPPORTED
+from ticketing.protocol.frames import AUTH_FAILED, CANCEL, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import NEVER_NS, SECOND
 
 DRAIN_S = 5.0
@@ -86,9 +86,7 @@ class Dispatcher:
         if self.closing:
             request.settle(CLOSED)
         elif session is not None:
-            if not session.supports_all and request.claim and not session.supports(request.claim):
-                request.settle(UNSUPPORTED)
-            elif session.window.full and not request.first_ns:  # A repeat has a queue position to keep.
+            if session.window.full and not request.first_ns:  # A repeat has a queue position to keep.
                 request.in_backlog = True
                 self._hold(request)
             else:
@@ -178,11 +176,7 @@ class Dispatcher:
         return Retryable(CANCEL, request.owner, request.key, request.domain, now + RETRY_NS, expired_by)
 
     def _queue_cancel(self, request: Acquire, *, send: bool) -> Retryable:
-        assert request.session is not None
         cancel = self.cancel_for(request)
-        if not request.session.extended:
-            self.retries.mark_unsettled(cancel.expired_by_ns)  # legacy servers have no cancel
-            return cancel
         if request.claim is not None:
             request.claim.cancel = cancel
         if not self.retries.add(cancel, send=send):
@@ -204,15 +198,13 @@ class Dispatcher:
         access = self.settings.access
         if reason.kind == AUTH_FAILED and requests:
             access.reload()
-        rejected = reason.kind == AUTH_FAILED and token in access.tokens
+        rejected = reason.kind == AUTH_FAILED and token == access.token
         for request in requests:
             if request.state == QUEUED:
                 self.submit(request)
             elif request.state == SENT and rejected:
-                # A legacy server rejects the client token late, but has processed no request. Other servers do this
-                # when the token is removed, and a grant may then exist that this client cannot cancel.
-                if request.session is not None and request.session.extended:
-                    self.retries.mark_unsettled(self.cancel_for(request).expired_by_ns)
+                # The client token was removed, so a grant may exist that this client cannot cancel.
+                self.retries.mark_unsettled(self.cancel_for(request).expired_by_ns)
                 request.settle(REFUSED)
             elif request.state == SENT:
                 self._queue_cancel(request, send=True)
@@ -251,7 +243,7 @@ class Dispatcher:
             return
         self.retries.repeat_at(leader.node)
         heard_ns = max(each.health.heard_ns for each in self.pool.sessions if each.node == leader.node)
-        for session in [each for each in sessions if each.extended and each.open]:
+        for session in [each for each in sessions if each.open]:
             elsewhere = session.node != leader.node
             # If the node had stalled, its other sessions would be just as silent.
             dead = session.health.in_doubt and heard_ns >= session.health.heard_ns + DOUBT_NS
@@ -281,12 +273,12 @@ class Dispatcher:
         self._timer.wake_by(max(earliest, now + SCAN_NS * len(self.waiting)))
 
     async def wait_ready(self, timeout_ns: int) -> bool:
-        """Wait for a session to the leader. Give up early if the token is rejected or the broker closes."""
+        """Wait for a session to the leader. Give up early if the cluster refuses the broker, or it closes."""
         self.pool.start()
         began_ns = self.clock()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_ns / SECOND):
-                while not (self.pool.is_ready or self.pool.token_refused or self.closing):
+                while not (self.pool.is_ready or self.pool.cannot_become_ready or self.closing):
                     self._changed.clear()
                     await self._changed.wait()
                     # A short wait that follows would have no time for a replacement.

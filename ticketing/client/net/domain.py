@@ -62,10 +62,7 @@ class DomainTracker:
         return domain != self.current and domain is not None and self.current is not None
 
     def observe(self, banner: Banner) -> DomainMatch:
-        """Classify a serving node's domain, and switch to it if it is newer.
-
-        Legacy servers report no domain. They count as current until some node reports one.
-        """
+        """Classify a serving node's domain, and switch to it if it is newer."""
         with _switching.held:
             verdict = self._observe(banner)
         if verdict is DomainMatch.NEWER:
@@ -74,13 +71,10 @@ class DomainTracker:
         return verdict
 
     def _observe(self, banner: Banner) -> DomainMatch:
-        domain = banner.domain
-        if domain is None:
-            return DomainMatch.CURRENT if self.current is None else DomainMatch.OLDER
+        domain, first_token = banner.domain, banner.first_token
+        assert first_token is not None, banner
         if domain == self.current:
             return DomainMatch.CURRENT
-        first_token = banner.first_token
-        assert first_token is not None, banner
         # The upper bits of a first token are Unix seconds.
         if not self._allow_ahead and (first_token >> 20) > max(time.time(), _IMPORTED_AT_S) + AHEAD_MAX_S:
             self.reason = dated_ahead(f"the domain {domain}", "allow_future_domain")

@@ -12,7 +12,7 @@ from typing import Any
 from ticketing.client.net.connection import Connection
 from ticketing.client.net.domain import DomainMatch, DomainTracker
 from ticketing.client.net.health import DOUBT_NS
-from ticketing.client.net.reasons import CertificateExpired, CloseReason, DomainAhead
+from ticketing.client.net.reasons import TOO_OLD, CertificateExpired, CloseReason, DomainAhead
 from ticketing.client.net.redial import Redialer
 from ticketing.client.net.search import LeaderSearch
 from ticketing.client.net.session import FOLLOWER, LEADING, UNKNOWN, Session
@@ -86,8 +86,8 @@ class ConnectionPool:
 
     @property
     def is_ready(self) -> bool:
-        """Whether a session to a serving leader exists. Legacy servers send no hints, so any of them counts."""
-        return self.leader_session is not None or any(not session.extended for session in self._candidates)
+        """Whether a session to a serving leader exists."""
+        return self.leader_session is not None
 
     @property
     def has_usable_session(self) -> bool:
@@ -108,7 +108,7 @@ class ConnectionPool:
             # Nodes with expired certificates still vote, so an address that has not failed yet may lead.
             errors = [error for error in errors if not isinstance(error, CertificateExpired)]
         rejections = [error for error in errors if error.kind == AUTH_FAILED]
-        permanent = rejections + [error for error in errors if error.kind in (PROTOCOL, "tls")]
+        permanent = rejections + [error for error in errors if error.kind in (PROTOCOL, "tls", TOO_OLD.kind)]
         half_reject = rejections and len(errors) == len(configured) == 2 * len(rejections)
         return permanent[0] if 2 * len(permanent) > len(configured) or half_reject else None
 
@@ -118,6 +118,12 @@ class ConnectionPool:
         refusal = self.refusal
         return refusal is not None and refusal.kind == AUTH_FAILED
 
+    @property
+    def cannot_become_ready(self) -> bool:
+        """Whether waiting is useless, because the cluster rejects the client token or is too old."""
+        refusal = self.refusal
+        return refusal is not None and refusal.kind in (AUTH_FAILED, TOO_OLD.kind)
+
     def choose(self, *, leader_only: bool) -> Session | None:
         """Return the leader's session, or else the next session that might be the leader's. None is in doubt."""
         now = self._settings.clock()
@@ -125,11 +131,10 @@ class ConnectionPool:
             session.check_health(now)
         if self.leader_session is not None:
             return self.leader_session
-        usable = [session for session in self._candidates if not (leader_only and session.extended)]
-        if not usable:
+        if leader_only or not self._candidates:
             return None
         self._rotation += 1
-        return usable[self._rotation % len(usable)]
+        return self._candidates[self._rotation % len(self._candidates)]
 
     def doubt_frozen_handshakes(self) -> None:
         """Doubt the sessions that have shown no life since a freeze in their handshake."""
@@ -152,7 +157,7 @@ class ConnectionPool:
         usable = [
             each for each in self.sessions if self._is_usable(each) and (each.address in failed or not repeat)
         ]
-        return next((each for each in usable if each.role == LEADING or not each.extended), None)
+        return next((each for each in usable if each.role == LEADING), None)
 
     def describe_problems(self) -> str:
         """Explain why the leader is unreachable, as a suffix for an error message."""
@@ -185,21 +190,27 @@ class ConnectionPool:
         if session.frozen_ns:
             session.health.doubt_at_next_check()
         connection.mark_established(session.node)
+        self._settings.access.known.add(session.node)
         self._settings.logger.debug("%s: session open, leader %s", session.address, leader)
         self.sessions.append(session)
         if self._settings.events is not None:
             self._settings.events.emit(EventKind.SESSION_OPENED, b"", session.address)
         if leader is not None:
-            self.leader_hinted(session, leader)
+            self._apply_hint(session, leader)
         else:
             self._update()
 
     def leader_hinted(self, session: Session, address: str) -> None:
-        """Apply a leader hint."""
+        """Apply a hint that a node has sent on an open session."""
+        self._redialer.stop()  # The news is worth fast redials, even if the previous leader was elected again.
+        self._apply_hint(session, address)
+
+    def _apply_hint(self, session: Session, address: str) -> None:
         if not self.check_domain(session):
             self._update()
             return
         if address != self.leader:
+            self._settings.access.known.add(address)
             self._settings.logger.info("%s reports that the leader is %s", session.address, address)
             for connection in self.connections:
                 if connection.node == address:
@@ -261,7 +272,7 @@ class ConnectionPool:
 
     def check_domain(self, session: Session) -> bool:
         """Return whether a session of a serving cluster is in the current domain. Switch to a newer domain."""
-        if session.extended and session.domain is None:
+        if session.domain is None:
             # Only a new banner can name the domain. A standalone node names itself the leader while it starts.
             session.close("io", "the node had no domain yet")
             return False
@@ -329,13 +340,12 @@ class ConnectionPool:
             self._disconnect(hinted[0])
 
     def _is_usable(self, session: Session) -> bool:
-        if not session.open or session.retired_ns or self._domains.is_over(session.domain):
-            return False
-        return session.domain is not None or not (session.extended or self._domains.current)
+        current = session.domain is not None and not self._domains.is_over(session.domain)
+        return current and session.open and not session.retired_ns
 
     def _leader_has_restarted(self) -> bool:
         """Return whether the hinted leader has no domain. If it cannot rejoin, it will never name its successor."""
-        return any(each.node == self.leader and each.extended and not each.domain for each in self.sessions)
+        return any(each.node == self.leader and not each.domain for each in self.sessions)
 
     def _update(self) -> None:
         for connection in self.connections:

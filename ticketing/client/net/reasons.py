@@ -17,6 +17,11 @@ class CloseReason(NamedTuple):
     detail: str
 
 
+TOO_OLD = CloseReason(
+    "unsupported", "the node is too old for this library; upgrade the cluster to 1.10 or later"
+)
+
+
 class LookupFailed(CloseReason):
     """The host name could not be resolved. The kind is `io`."""
 

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+from collections.abc import Iterator
 from contextvars import Context
 
-from ticketing.client.net.connection import REDIAL, Connection, jitter
+from ticketing.client.net.connection import BACKOFF_MAX_S, REDIAL, Connection, jitter
 
 FAST_PAUSE_S = 0.05
 FAST_REDIALS = 20
 """Random balancing over five nodes reaches the leader within this many redials 99 % of the time."""
 SLOW_PAUSE_S = 1.0
+SLOW_REDIALS = 5
+"""Later redials pause as long as a reconnect does in an outage."""
+
+
+def _pauses(*, hinted: bool) -> Iterator[float]:
+    """Without a hint there may be no leader to find, but the node may also be cut off from it."""
+    yield from [FAST_PAUSE_S] * (FAST_REDIALS if hinted else 0)
+    yield from [SLOW_PAUSE_S] * SLOW_REDIALS
+    yield from itertools.repeat(BACKOFF_MAX_S)
 
 
 class Redialer:
@@ -20,31 +31,26 @@ class Redialer:
         self._loop = loop
         self._connections = connections
         self._leader: str | None = None
-        self._count = 0
+        self._pauses = _pauses(hinted=False)
         self._timer: asyncio.TimerHandle | None = None
 
     def search(self, leader: str | None) -> None:
         """Keep redialling until `stop`. `leader` is the address in the latest hint."""
         if leader != self._leader:
-            self.stop()
             self._leader = leader
+            self.stop()
         if self._timer is None and any(connection.is_indirect for connection in self._connections):
-            # Without a hint there may be no leader to find, but the node may also be cut off from it.
-            fast = leader is not None and self._count < FAST_REDIALS
-            self._timer = self._loop.call_later(
-                jitter(FAST_PAUSE_S if fast else SLOW_PAUSE_S), self._redial, context=Context()
-            )
+            self._timer = self._loop.call_later(jitter(next(self._pauses)), self._redial, context=Context())
 
     def stop(self) -> None:
         """Stop redialling."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
-        self._count = 0
+        self._pauses = _pauses(hinted=self._leader is not None)
 
     def _redial(self) -> None:
         self._timer = None
-        self._count += 1
         self.search(self._leader)
         if any(each.configured and each.node == self._leader for each in self._connections):
             return  # that connection reconnects by itself

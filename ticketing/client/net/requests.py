@@ -57,7 +57,6 @@ class Carrier(Protocol):
 
     node: str
     domain: str | None
-    extended: bool
     paused: bool
     health: Health
     round_trip_ns: int
@@ -107,7 +106,6 @@ class Acquire:
         "future",
         "in_backlog",
         "key",
-        "leader_ends_wait",
         "leader_only",
         "lease",
         "limit_in_use",
@@ -136,8 +134,6 @@ class Acquire:
     sent_ns: int
     """A clock reading from before the first byte was written."""
     response_due_ns: int
-    leader_ends_wait: bool
-    """The leader's own timeout is due when the wait ends, so the caller needs no leader check and no cancel."""
     # Set when a grant is read.
     read_ns: int
     token: int

@@ -73,9 +73,9 @@ class Detour:
             loop.call_soon(self._send_probe, loop)  # so that it covers every call of this iteration
 
     def _session_to_probe(self) -> Session | None:
-        """Return the leader's session, unless the leader is too old for probes or a probe would pass unsent calls."""
+        """Return the leader's session, unless a probe would pass unsent calls."""
         session = self._shared.pool.leader_session
-        usable = session and session.banner.exact_waits and not (self._shared.waiting or session.paused)
+        usable = session and not (self._shared.waiting or session.paused)
         return session if usable else None
 
     def _send_probe(self, loop: asyncio.AbstractEventLoop) -> None:

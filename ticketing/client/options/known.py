@@ -1,0 +1,34 @@
+"""Decide whether a changed configuration still names the same cluster.
+
+The wire names no cluster, and a recovered cluster has a new domain just as a stranger does. Only addresses tell the two
+apart: nodes move one at a time, so the next file of the same cluster shares an address with what came before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+KNOWN_MAX = 64
+
+
+class KnownAddresses:
+    """The latest addresses from accepted configurations, nodes' banners and leader hints. Any thread may use it."""
+
+    def __init__(self, configured: Sequence[str]) -> None:
+        self._addresses: tuple[str, ...] = ()
+        """Newest first, and replaced whole."""
+        self.add(*configured)
+
+    def add(self, *addresses: str) -> None:
+        """Record addresses of this cluster."""
+        newest_first = dict.fromkeys((*map(str.lower, addresses), *self._addresses))
+        self._addresses = tuple(newest_first)[:KNOWN_MAX]
+
+    def refusal(self, configured: Sequence[str]) -> str:
+        """Say why a configuration with these addresses must be ignored, or return an empty string."""
+        if any(address.lower() in self._addresses for address in configured):
+            return ""
+        return (
+            f"the configuration now lists {', '.join(configured)}, and none of these is a known address of this"
+            " cluster; restart the program to move it to another cluster"
+        )
