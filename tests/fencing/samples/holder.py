@@ -13,6 +13,7 @@ import ticketing
 LONG_S = 120
 """For leases, waits and idle limits that must not end by themselves, even on a slow machine."""
 LOCK = "lock"
+_open_brokers = []
 _IDLE_LIMIT = re.compile(r"(session_timeout(?:',| =) '|wait_timeout = )\d+")
 
 
@@ -70,6 +71,8 @@ class Holder:
         broker = _Broker.from_config(self._config)
         broker.holder = self
         self.brokers.append(broker)
+        _open_brokers.append(broker)
+        self.cleanup.callback(_open_brokers.remove, broker)
         self.cleanup.callback(broker.close)
         return broker
 
@@ -95,7 +98,7 @@ class Holder:
 
 
 def idle_limit_of(ticket):
-    return ticket._broker.holder.idle_s
+    return next(broker.holder.idle_s for broker in _open_brokers.copy() if broker._runtime is ticket._runtime)
 
 
 @cache
