@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import PurePosixPath
+from typing import NamedTuple
 from uuid import UUID
 
 import pytest
@@ -49,6 +50,27 @@ class Customer:
     name: str = "Acme Ltd"
 
 
+@dataclass(frozen=True)
+class Seat:
+    show: object
+    row: str = "<front row>"
+
+
+@dataclass(frozen=True, repr=False)
+class Opaque:
+    id: int
+
+
+class Pair(NamedTuple):
+    left: object
+    right: object
+
+
+class Row:
+    def __str__(self):
+        return "Row object (7)"
+
+
 @pytest.mark.parametrize(
     "value",
     [
@@ -58,7 +80,8 @@ class Customer:
         datetime(2026, 1, 1, 3, tzinfo=UTC),
         [1, ("<", HTTPStatus.OK)],
         PurePosixPath("my {files}"),
-        Customer(7),
+        Seat(datetime(2026, 1, 1, 3, tzinfo=UTC)),
+        Pair(UUID(int=7), Seat((1.5, None))),
     ],
     ids=lambda value: type(value).__name__,
 )
@@ -71,27 +94,22 @@ def test_valid_key_does_not_change(locked_key, value):
     assert locked_key("a/{value}", value) == f"a/{value}"
 
 
-@pytest.mark.parametrize("value", [object(), [object()], {"a", "b"}, {"id": 7}, Customer({"a", "b"})])
+@pytest.mark.parametrize(
+    "value",
+    [
+        *(object(), [object()], {"a", "b"}, {"id": 7}, Row(), Opaque(7)),
+        *(Customer(7), [Customer(7)], Seat(Customer(7)), Seat(frozenset("ab")), Pair(1, {})),
+    ],
+)
 def test_text_that_differs_between_workers_is_refused(locked_key, threaded, value):
     with pytest.raises(InvalidInputError, match=r"key: \{value\} gives .* differ between workers"):
         locked_key("a/{value}", value)
     assert not threaded.server.log
 
 
-@pytest.mark.parametrize("wrap", [lambda each: each, lambda each: [each]], ids=["alone", "in a list"])
-def test_whole_object_warns_once_for_each_template(locked_key, caplog, wrap):
-    for number, template in enumerate(["a/{value}", "b/{value}"] * 2):
-        locked_key(template, wrap(Customer(number)))
-    assert [each.split("'")[1] for each in caplog.messages] == ["a/{value}", "b/{value}"]
-    assert "Acme" not in caplog.text
-
-
-@pytest.mark.parametrize(
-    "value", ["a b", datetime(2026, 1, 1, tzinfo=UTC), UUID(int=7), [1, UUID(int=7)]], ids=range(4)
-)
-def test_id_causes_no_warning(locked_key, caplog, value):
-    locked_key("a/{value} pdf", value)
-    assert not caplog.records
+@pytest.mark.parametrize("value", [UUID(int=7), [1, UUID(int=7)], HTTPStatus.OK, None], ids=range(4))
+def test_id_of_any_class_is_accepted(locked_key, value):
+    assert locked_key("a/{value} pdf", value) == key_of("a/", f"{value} pdf")
 
 
 def test_only_the_named_part_of_an_argument_counts(locked_key):

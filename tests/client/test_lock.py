@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import gc
 import inspect
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -384,7 +385,8 @@ def test_dropped_ticket_logs_where_it_was_acquired(threaded, caplog):
         await broker.lock("awaited").acquire()
 
     with TicketBroker([threaded.address]) as broker, pytest.warns(ResourceWarning):  # noqa: PT031
-        broker.lock("blocking").acquire_sync()
+        broker.mutex("blocking").acquire()
+        gc.collect()
         broker.acquire_sync("plain", 5, 30, 0)
         asyncio.run(awaited())
         threaded.wait_until(lambda: caplog.text.count(f"acquired at {__file__}:") == 3)

@@ -1,6 +1,7 @@
 """`broker.once()`: its Python forms, and the faults that the conformance scenarios cannot time."""
 
 import asyncio
+import contextlib
 import gc
 import json
 import time
@@ -91,6 +92,26 @@ def test_timeout_of_the_work_is_no_skip(blocking):
 def test_finished_work_survives_a_closed_broker(blocking, caplog):
     assert blocking.once("job", hold=200).run_sync(lambda _: blocking.close())
     assert "its release failed" in caplog.text
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("in_thread", [False, True])
+async def test_call_returns_only_after_its_release(server, broker, in_thread, fails):
+    def job(_):
+        return 1 / (not fails)
+
+    async def async_job(ticket):
+        return job(ticket)
+
+    once = broker.once("job", hold=200)
+    call = asyncio.create_task(asyncio.to_thread(once.run_sync, job) if in_thread else once.run(async_job))
+    for token in 1, 2:
+        (await server.next(frames.Q)).grant(token)
+    release = await server.next(frames.RELEASE)
+    assert not (await asyncio.wait([call], timeout=0.05))[0]
+    release.not_held()  # Even that answer does not fail finished work.
+    with pytest.raises(ZeroDivisionError) if fails else contextlib.nullcontext():
+        assert await call == (True, 1)
 
 
 async def test_lease_that_is_lost_during_the_work_is_raised(server, broker, clock):

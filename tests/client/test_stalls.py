@@ -90,7 +90,7 @@ def test_longer_steps_are_named_and_a_longer_lease_cures_them(gil, broker, caplo
 
 
 def test_stalls_are_not_blamed_for_a_lease_that_nobody_extends(gil, broker):
-    with pytest.raises(LeaseLost, match=r"not fenced$"), broker.lock("key", auto_extend=5):
+    with pytest.raises(LeaseLost, match=r"shorten the work$"), broker.lock("key", auto_extend=5):
         gil.keep(4, 60)
 
 

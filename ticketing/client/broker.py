@@ -15,6 +15,7 @@ from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
+from ticketing.client.blocks.adopted import AdoptedTicket
 from ticketing.client.blocks.decorator import Keys, is_async
 from ticketing.client.calls import election, inspection
 from ticketing.client.calls.acquire import acquire
@@ -42,6 +43,7 @@ from ticketing.client.options.settings import DIRECT_CONNECTIONS, Settings
 from ticketing.client.options.tls import TlsMode
 from ticketing.client.runtime import process, shutdown
 from ticketing.client.runtime.runtime import Phase, Runtime, Work
+from ticketing.client.system.awaited import must_be_awaited
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.threads import GlobalLock
 from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
@@ -394,6 +396,7 @@ class TicketBroker:
 
         Of the calls that start within `hold` of the first, at most one runs, even if its work fails or its process
         dies. A call also skips while the previous run continues. Neither the caller nor a drain waits for the hold.
+        The call waits up to 5 s for the release of the job's key, so its process may be frozen as soon as it returns.
 
         An outage can look like a skip only if the leader's clock runs at the wrong rate. Otherwise the call asks
         again for half of the hold, and then raises an error that is marked `unavailable`. After an outage, only calls
@@ -411,9 +414,10 @@ class TicketBroker:
 
         """
         hold_ns = arguments.hold_ns(hold)
-        options = self.lock(key, wait=0, lease=lease, auto_extend=auto_extend, confirm_release=False)._options
+        options = self.lock(key, wait=0, lease=lease, auto_extend=auto_extend)._options
         return Once(self._get_runtime, key, hold_ns, options, self._settings.logger)
 
+    @must_be_awaited
     async def lead(
         self, key: str, work: Callable[[Ticket], Awaitable[T]], *, lease: Seconds = 30, note: str = ""
     ) -> T:
@@ -453,8 +457,9 @@ class TicketBroker:
             raise arguments.invalid("work", work, "a blocking function", problem)
         lock = self.lock(key, wait=None, lease=lease, note=note)
         raw, runtime = arguments.key_bytes(key), self._get_runtime(None)
-        return election.lead_sync(runtime, raw, lock.acquire_sync, work)
+        return election.lead_sync(runtime, raw, lock._acquire_sync, work)
 
+    @must_be_awaited
     async def acquire(
         self,
         key: str,
@@ -538,6 +543,7 @@ class TicketBroker:
         except LockTimeout as error:
             raise await inspection.explain_timeout(dispatcher, sent.keys, sent.started_ns, error) from None
 
+    @must_be_awaited
     async def release(self, key: str, token: int) -> bool:
         """Release a grant by its key and fencing token. Results and errors are those of `Ticket.release`."""
         return await self._ticket_for(key, token, asyncio.get_running_loop()).release()
@@ -550,12 +556,14 @@ class TicketBroker:
         raw, token = arguments.key_bytes(key), arguments.fencing_token(token)
         lease = LeaseState(self._settings, self._domains, raw, token, None, LEASE_MAX, 0, 0)
         lease.detached = True
-        for holdings in related_holdings():
+        runtime = self._get_runtime(loop)
+        for holdings in (*related_holdings(), runtime.work.cell_grants):
             for held in holdings.copy():
                 if held.token == token and raw in held.keys:
                     held.mark_lost()  # nobody may re-enter its block
-        return Ticket(self, self._get_runtime(loop), 0, lease)
+        return Ticket(self, runtime, 0, lease)
 
+    @must_be_awaited
     async def extend(self, key: str, token: int, lease: Seconds) -> float | None:
         """Restart a grant's lease (1 to 250 s) by its key and fencing token. Errors are those of `Ticket.extend`.
 
@@ -571,6 +579,7 @@ class TicketBroker:
         work = _extension(key, token, lease)
         return self._get_runtime(None).call_sync(work)
 
+    @must_be_awaited
     async def inspect(self, key: str) -> KeyState:
         """Return who holds and awaits a key. This takes no lock, so the answer may be out of date when it arrives.
 
@@ -612,13 +621,14 @@ class TicketBroker:
             version = state.version
             yield state
 
+    @must_be_awaited
     async def adopt(
         self, key: str, token: int, *, lease: Seconds | None = None, auto_extend: bool | Seconds = True
     ) -> Ticket:
         """Take over a grant that another process has detached, and restart its lease.
 
-        Nothing stops two processes from adopting one grant, so hand each token to one process only. The ticket's
-        block logs a lost lease instead of raising it.
+        Nothing stops two processes from adopting one grant, so hand each token to one process only. Leaving the
+        ticket's block raises `LeaseLost` if the lease was lost inside it, as for `lock`.
 
         Args:
             key: The key, any key of a set, or the semaphore's name.
@@ -636,7 +646,8 @@ class TicketBroker:
         """
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(asyncio.get_running_loop())
-        ticket = Ticket(self, runtime, extend_ns, await runtime.call(work), callers_holdings(running_loop()))
+        state = await runtime.call(work)
+        ticket = AdoptedTicket(self, runtime, extend_ns, state, callers_holdings(running_loop()))
         return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     def adopt_sync(
@@ -645,9 +656,11 @@ class TicketBroker:
         """Blocking form of `adopt`."""
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
-        ticket = Ticket(self, runtime, extend_ns, runtime.call_sync(work), callers_holdings(running_loop()))
+        state = runtime.call_sync(work)
+        ticket = AdoptedTicket(self, runtime, extend_ns, state, callers_holdings(running_loop()))
         return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
+    @must_be_awaited
     async def wait_ready(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Return True once a serving leader is connected, or False after `timeout` seconds.
 
@@ -663,6 +676,7 @@ class TicketBroker:
         work = partial(_wait_ready, arguments.nanoseconds("timeout", timeout))
         return self._get_runtime(None).call_sync(work)
 
+    @must_be_awaited
     async def settled(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Return whether the releases and cancels now in progress are answered within `timeout` seconds.
 
@@ -679,6 +693,7 @@ class TicketBroker:
         runtime = self._get_runtime(None)
         return runtime.call_sync(lambda _: runtime.settled(timeout_s))
 
+    @must_be_awaited
     async def drain(self, timeout: Seconds) -> bool:  # noqa: ASYNC109 - public signature
         """Refuse new locks, wait up to `timeout` seconds for the open tickets to be released, and then close.
 

@@ -9,6 +9,7 @@ from types import TracebackType
 from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.options import arguments
 from ticketing.client.options.arguments import Seconds
+from ticketing.client.system.awaited import must_be_awaited
 from ticketing.client.ticket import Lost, Ticket
 
 _POLL_S = 0.005
@@ -82,6 +83,7 @@ class FakeTicket(Ticket):
         self._over.set()
         return not self._was_lost
 
+    @must_be_awaited
     async def release(self) -> bool:
         """Async form of `release_sync`."""
         return self.release_sync()
@@ -95,6 +97,7 @@ class FakeTicket(Ticket):
             )
         return not self._was_lost
 
+    @must_be_awaited
     async def extend(self, lease: Seconds | None = None) -> bool:
         """Async form of `extend_sync`."""
         return self.extend_sync(lease)
@@ -130,6 +133,7 @@ class _FakeLost(Lost):
     def __bool__(self) -> bool:
         return self._ticket.lost_while_held
 
+    @must_be_awaited
     async def wait(self) -> bool:
         while not self._ticket._over.is_set():  # noqa: ASYNC110 - any thread may call `lose`
             await asyncio.sleep(_POLL_S)

@@ -17,9 +17,10 @@ from ticketing.client.blocks.decorator import (
 )
 from ticketing.client.calls.lock_call import GetRuntime, LockOptions
 from ticketing.client.calls.once_call import OnceCall, OverlapError, SkipError
-from ticketing.client.errors import LeaseLost, TicketError
+from ticketing.client.errors import TicketError
 from ticketing.client.lock import Lock
 from ticketing.client.options import arguments
+from ticketing.client.system.awaited import must_be_awaited
 from ticketing.client.telemetry import ClientLogger
 from ticketing.client.ticket import Ticket
 
@@ -70,8 +71,11 @@ class Once:
     def __reduce__(self) -> NoReturn:
         raise TypeError("cannot pickle a Once; decorate a module-level function, and pass that function")
 
+    @must_be_awaited
     async def run(self, work: Callable[[Ticket], Awaitable[T]]) -> OnceResult[T]:
         """Run the work unless another call has this run, or the previous run has not ended.
+
+        The call returns when the leader has answered the release of the job's key, or after 5 s without an answer.
 
         Args:
             work: A coroutine function that takes the ticket of the job's key. It runs in the calling task, and its
@@ -84,15 +88,17 @@ class Once:
         """
         check_work(work)
         result: OnceResult[T] = OnceResult(ran=False)
+        lost = False
         try:
             async with self._new_lock() as ticket:
                 result = OnceResult(ran=True, value=finished(work, await work(ticket)))
+                lost = ticket.lost_while_held
         except OverlapError as skip:
             self._logger.warning("%s", str(skip))
         except SkipError:
             pass
         except TicketError as error:
-            if not result or isinstance(error, LeaseLost):
+            if lost or not result:
                 raise
             self._logger.warning(_RELEASE_FAILED, str(error))
         return result
@@ -104,15 +110,17 @@ class Once:
             problem = "a coroutine function would run after the key is released; use `await job.run(work)`"
             raise arguments.invalid("work", work, "a blocking function", problem)
         result: OnceResult[T] = OnceResult(ran=False)
+        lost = False
         try:
             with self._new_lock() as ticket:
                 result = OnceResult(ran=True, value=finished_sync(work, work(ticket)))
+                lost = ticket.lost_while_held
         except OverlapError as skip:
             self._logger.warning("%s", str(skip))
         except SkipError:
             pass
         except TicketError as error:
-            if not result or isinstance(error, LeaseLost):
+            if lost or not result:
                 raise
             self._logger.warning(_RELEASE_FAILED, str(error))
         return result

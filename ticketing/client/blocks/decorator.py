@@ -43,11 +43,7 @@ def decorate(
     if not inspect.isroutine(function):
         _check_task_object(function, usage, logger)
     _refuse_generator(function)
-    parts = (
-        []
-        if callable(keys)
-        else [key if callable(key) else key_template(key, function, logger) for key in keys]
-    )
+    parts = [] if callable(keys) else [key if callable(key) else key_template(key, function) for key in keys]
 
     def keys_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, ...]:
         found = keys(*args, **kwargs) if callable(keys) else [part(*args, **kwargs) for part in parts]

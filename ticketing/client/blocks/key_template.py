@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import re
 import string
@@ -9,24 +10,19 @@ import sys
 from collections.abc import Callable, Mapping
 from datetime import date, time, timedelta
 from enum import Enum
+from numbers import Number
 from pathlib import PurePath
 
 from ticketing.client.options import arguments
 from ticketing.client.options.keys import is_key, is_prefix, key_of
-from ticketing.client.telemetry import ClientLogger
 
 _FORMATTER = string.Formatter()
 _UNSTABLE = re.compile(r"[<{]|\b0x[0-9a-fA-F]{6}")
 """How Python prints an object's identity, and sets and dictionaries, whose order can differ between equal values."""
-_WHOLE_OBJECT = (
-    "the key template %r prints a whole %s object, so two workers whose copies differ get different keys and do not "
-    "exclude each other; name an ID in the template, such as {%s.id}, or pass a function that returns the key"
-)
+_SPACE = re.compile(r"\s")
 
 
-def key_template(
-    template: str, function: Callable[..., object], logger: ClientLogger | None
-) -> Callable[..., str]:
+def key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:
     """Return a function that formats the key from the arguments of a call. Unknown fields are refused now."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
@@ -51,7 +47,7 @@ def key_template(
         key = template.format_map(bound.arguments)
         if is_key(key) or not may_digest:
             return key
-        _check_fields(template, bound.arguments, key, logger)
+        _check_fields(template, bound.arguments, key)
         return key_of(prefix, key.removeprefix(prefix))
 
     return key_for
@@ -66,8 +62,8 @@ def _text_before_fields(template: str) -> str:
     return prefix
 
 
-def _check_fields(template: str, values: Mapping[str, object], key: str, logger: ClientLogger | None) -> None:
-    """Refuse text that can differ for equal values. Only warn of other objects, which may never change."""
+def _check_fields(template: str, values: Mapping[str, object], key: str) -> None:
+    """Refuse a field whose text can differ between two workers' copies of its value."""
     for _, field, spec, conversion in _FORMATTER.parse(template):
         if field is None:
             continue
@@ -79,24 +75,30 @@ def _check_fields(template: str, values: Mapping[str, object], key: str, logger:
                 f"such as {{{field}.id}} or {{{field}[id]}}, or pass a function that returns the key"
             )
             raise arguments.invalid("key", key, arguments.KEY_RANGE, problem)
-        if logger is not None and _is_whole_object(value, text):
-            logger.warn_once(_WHOLE_OBJECT, template, type(value).__name__, field)
-
-
-def _is_whole_object(value: object, text: str) -> bool:
-    """An ID of any class prints as one word, while a dataclass or a model lists its fields."""
-    if is_key(text) or isinstance(value, str | bytes | int | PurePath | Enum | date | time | timedelta):
-        return False
-    if isinstance(value, list | tuple) and type(value) in (list, tuple):
-        return any(_is_whole_object(each, repr(each)) for each in value)
-    return True
 
 
 def _is_stable(value: object, text: str) -> bool:
-    if isinstance(value, str | bytes | PurePath) or not _UNSTABLE.search(text):
+    if isinstance(value, str | bytes | PurePath):
         return True
     if isinstance(value, Enum):
-        return _is_stable(value.value, repr(value.value))
-    if isinstance(value, list | tuple) and type(value) in (list, tuple):
-        return all(_is_stable(each, repr(each)) for each in value)
+        return not _UNSTABLE.search(text) or _is_stable(value.value, repr(value.value))
+    # An ID of any class prints as one word, while a dataclass or a model lists its fields.
+    is_id = isinstance(value, Number | date | time | timedelta) or not _SPACE.search(text)
+    if is_id and not _UNSTABLE.search(text):
+        return True
+    if (parts := _parts(value)) is not None:
+        for part in parts:
+            if not _is_stable(part, repr(part)):
+                return False
+            text = text.replace(repr(part), "", 1)
+        return not _UNSTABLE.search(text)  # The class may print its address instead.
     return False
+
+
+def _parts(value: object) -> list[object] | None:
+    """Return what a list, a tuple or a frozen dataclass prints, or None for any other value."""
+    if isinstance(value, list | tuple):
+        return list(value)
+    if dataclasses.is_dataclass(value) and value.__dataclass_params__.frozen:  # type: ignore[union-attr]
+        return [getattr(value, field.name) for field in dataclasses.fields(value) if field.repr]
+    return None

@@ -142,6 +142,19 @@ class LockCall:
                 options.other_limits, oldest_tokens(self._holdings, runtime), options.note
             )
             self._check_nesting(held_on(self._holdings, runtime, raw))
+        if runtime.work.cell_grants and not (self._nested or self.reentered):
+            self._check_cells(held_on(runtime.work.cell_grants, runtime, raw))
+
+    def _check_cells(self, held: list[LeaseState]) -> None:
+        """A cell that runs again waits for the ticket of its first run, which its variable still holds."""
+        held = [lease for lease in held if not (lease.detached or lease.is_lost())]
+        if key := self._key_blocked_by(held):
+            self._nested = (
+                f"a cell of this notebook already holds '{key}'; release its ticket or mutex first, "
+                f"or run `await broker.release({held[0].key.decode()!r}, {held[0].token})`"
+            )
+            if self._options.wait_ns:
+                self._runtime.settings.logger.warn_once("nested lock: %s", self._nested)
 
     def _check_nesting(self, held: list[LeaseState]) -> None:
         options, keys = self._options, self._claim.keys

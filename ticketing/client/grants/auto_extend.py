@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from ticketing.client.grants.lease import LeaseState
+from ticketing.client.grants.lease import AT_LIMIT, LeaseState
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import UNANSWERED, UNCONFIRMED, Extension
 from ticketing.client.net.retries import RETRY_NS
@@ -64,7 +64,22 @@ class AutoExtender:
             post(self._dispatcher.loop, self._dispatcher.retries.finish, request, UNANSWERED)
 
     def explain_loss(self, lease: LeaseState) -> str:
-        """If stalls of this loop made a lease expire, return the cause and the cure as a suffix for a message."""
+        """If the client knows why a lease has expired, return the cause and the cure as a suffix for a message."""
+        if self._dispatcher.clock() < lease.end_ns or lease.detached:
+            return ""
+        if not lease.extend_until_ns:
+            return (
+                f"; it ran out after {lease.lease_s} s, because `auto_extend` is off; "
+                "turn that on, or use a longer `lease`"
+            )
+        if lease.next_extension_ns == AT_LIMIT:
+            return (
+                "; the client stopped extending it at your `auto_extend` limit; "
+                "raise that limit, or shorten the work"
+            )
+        return self._explain_stalls(lease)
+
+    def _explain_stalls(self, lease: LeaseState) -> str:
         ended_s = (lease.end_ns - self._dispatcher.clock()) / SECOND
         if not lease.stalled_s and ended_s <= 0 and lease.extend_until_ns >= lease.end_ns:
             stalled_s = self._dispatcher.stalls.within(ended_s - lease.lease_s, ended_s)
@@ -118,9 +133,13 @@ class AutoExtender:
             return
         earliest = NEVER_NS
         for lease in list(self.leases):
-            if lease.release_started or lease.detached or lease.is_lost(now) or now >= lease.extend_until_ns:
+            if lease.release_started or lease.detached or lease.is_lost(now):
                 self.leases.pop(lease, None)
                 self._warn_of_stalls(lease)
+                continue
+            if now >= lease.extend_until_ns:
+                self.leases.pop(lease, None)
+                lease.next_extension_ns = AT_LIMIT
                 continue
             check_ns = _next_check_ns(lease, now, early_ns)
             if check_ns <= now:
@@ -131,7 +150,7 @@ class AutoExtender:
 
     def _warn_of_stalls(self, lease: LeaseState) -> None:
         if not (lease.stalled_s or lease.release_started or lease.detached) and (
-            cause := self.explain_loss(lease)
+            cause := self._explain_stalls(lease)
         ):
             self._dispatcher.settings.logger.warning(
                 "the lease of '%s' has expired%s", escaped(lease.key), cause

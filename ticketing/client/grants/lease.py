@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
+from types import CodeType
 from typing import Any
 
 from ticketing.client.net.domain import DomainTracker
@@ -21,6 +22,10 @@ from ticketing.client.system.futures import post
 from ticketing.client.telemetry import EventKind
 from ticketing.protocol.frames import DENIED, EXTENDED, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import SECOND
+
+Origin = tuple[CodeType, int, bool]
+"""The code and the instruction that acquired a ticket, and whether its lease runs on if the ticket is dropped."""
+AT_LIMIT = -1
 
 _POLL_S = 1.0
 """Loop timers may stop during suspend, so waiters read the elapsed clock at least this often."""
@@ -104,8 +109,8 @@ class LeaseState:
         """The thread pool job that entered the first block, if the block can outlive that job."""
         self.entry: list[bool] | None = None
         """Identifies the context that entered the first block outside a task. It is emptied when the grant ends."""
-        self.origin: tuple[str, int] | None = None
-        """The file and line that acquired a ticket without a block."""
+        self.origin: Origin | None = None
+        """Set for a ticket that was acquired without a block."""
         self.slot: int | None = None
         self.shared = False
         self.detached = False
@@ -118,7 +123,7 @@ class LeaseState:
         self.extend_until_ns = 0
         """When auto-extension stops. 0 until the block is entered."""
         self.next_extension_ns = 0
-        """Auto-extension pauses until then after a failure."""
+        """Auto-extension pauses until then after a failure. `AT_LIMIT` once it has stopped at `extend_until_ns`."""
         self.release: Retryable | None = None
         """The release in progress."""
         self.release_started = False

@@ -7,6 +7,7 @@ import math
 import threading
 from dataclasses import dataclass
 
+from ticketing.client.grants.holdings import SEARCHED_MAX, Holdings
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.system.futures import running_loop
 
@@ -33,6 +34,8 @@ class OpenWork:
     def __init__(self) -> None:
         self.leases: dict[LeaseState, None] = {}
         """The grants of this process's tickets, until they are detached or their release has an outcome."""
+        self.cell_grants: Holdings = {}
+        """Grants that a notebook's cells have acquired. Each cell may be a new task, with holdings of its own."""
         self.candidates: set[Candidate] = set()
         self.drain_deadlines: list[float] = []
         """One for each running drain, on the background loop's clock."""
@@ -43,6 +46,11 @@ class OpenWork:
         self.broker_collected = False
         """Whether the broker was garbage-collected. Its tickets were too, but may be finalized after it."""
         self._grace_ends: float | None = None
+
+    def add_cell_grant(self, lease: LeaseState, runtime: object) -> None:
+        """Record a cell's grant, and forget those that have ended."""
+        kept = [each for each in list(self.cell_grants)[-SEARCHED_MAX:] if each in self.leases]
+        self.cell_grants = dict.fromkeys((*kept, lease), runtime)
 
     def holds_nothing(self) -> bool:
         """Return whether every ticket is released, lost or detached."""

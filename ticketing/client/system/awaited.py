@@ -1,0 +1,67 @@
+"""Refuse the truth test of a call that lacks its `await`.
+
+A coroutine is true, so `if lock.acquire():` in blocking code would run its body without the lock.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Coroutine
+from operator import attrgetter
+from types import CoroutineType
+from typing import Any, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+
+class Unawaited:
+    """Stands for a coroutine everywhere but in a truth test."""
+
+    __slots__ = ("__weakref__", "coroutine")
+
+    coroutine: Any
+
+    # These are looked up in C, because a method would add a Python call to every lock.
+    __await__ = property(attrgetter("coroutine.__await__"))
+    send = property(attrgetter("coroutine.send"))
+    throw = property(attrgetter("coroutine.throw"))
+    close = property(attrgetter("coroutine.close"))
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Code that runs callbacks often awaits a result only if `inspect.iscoroutine` accepts it."""
+        return CoroutineType
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(object.__getattribute__(self, "coroutine"), name)
+
+    def __repr__(self) -> str:
+        return repr(self.coroutine)
+
+    def __bool__(self) -> bool:
+        # Since Python 3.12, the `repr` of a task tests its coroutine.
+        if sys._getframe(1).f_globals.get("__package__") == "asyncio":
+            return True
+        name = self.coroutine.__name__
+        raise TypeError(
+            f"cannot test the result of {name}(), because it is a coroutine and does nothing until it is awaited; "
+            f"call {name}_sync() in blocking code, or write `await` before the call in async code"
+        )
+
+
+def must_be_awaited(method: F) -> F:
+    """Decorate an async method that has a `_sync` form, so that its coroutine raises `TypeError` in a truth test."""
+
+    def call(*args: Any, **kwargs: Any) -> Unawaited:
+        result = Unawaited()
+        result.coroutine = method(*args, **kwargs)
+        return result
+
+    # `mock.create_autospec` and web frameworks must still see a coroutine function.
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
+    else:
+        call.__code__ = call.__code__.replace(co_flags=call.__code__.co_flags | inspect.CO_COROUTINE)
+    return cast("F", functools.wraps(method)(call))
