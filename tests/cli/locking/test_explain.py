@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fake_admin import lock, node_status
+from tests.support.fake_admin import node_status
 from ticketing.cli.locking.connection import LockRequest, _not_acquired
-from ticketing.cli.locking.explain import describe_holder
+from ticketing.cli.locking.explain import with_diagnosis
 from ticketing.client import Holder, KeyState
-from ticketing.console.errors import ExitCode
+from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 
 
@@ -18,27 +18,16 @@ def access(**flags):
     return find_access(ConnectionFlags(**flags), {}, Path.cwd())
 
 
-def test_the_holder_is_described(fake_admin):
-    fake_admin.on("GET", "/v1/locks/k", {"lock": lock("k", 77, name="shop\x1b[2J"), "waiting": 2})
-    holder = describe_holder(access(), "k")
-    assert all(part in holder for part in ("shop", "77", "12.3 s", "2 waiting"))
-    assert "\x1b" not in holder
-
-
-def test_an_unknown_holder_is_not_described(fake_admin):
-    assert describe_holder(access(), "k") == ""
-    fake_admin.on("GET", "/v1/locks/k", {"lock": None})
-    assert describe_holder(access(), "k") == ""
-
-
-def test_the_lookup_is_skipped_without_the_right_file_or_packages(fake_admin, monkeypatch):
-    fake_admin.on("GET", "/v1/locks/k", {"lock": lock("k")})
-    assert describe_holder(access(addrs=["other:1"]), "k") == ""
+def test_the_diagnosis_is_skipped_without_the_right_file_or_packages(fake_admin, monkeypatch):
+    fake_admin.statuses(node_status(1, clock={"gate": "closed"}), node_status(2), node_status(3))
+    failure = CommandFailed("not granted")
+    assert with_diagnosis(failure, access()) is not failure
+    assert with_diagnosis(failure, access(addrs=["other:1"])) is failure
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "ticketing.admin.client", None)
-        assert describe_holder(access(), "k") == ""
+        assert with_diagnosis(failure, access()) is failure
     Path("admin.toml").write_text("nonsense")
-    assert describe_holder(access(), "k") == ""
+    assert with_diagnosis(failure, access()) is failure
 
 
 def test_acquire_shows_the_diagnosis(fake_admin, run_cli):

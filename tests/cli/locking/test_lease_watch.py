@@ -104,7 +104,7 @@ def test_warn_only_warns_once_after_expiry() -> None:
 
 def test_requested_stop_gets_the_grace_period_and_is_not_an_expiry() -> None:
     watch = LeaseWatch(Job(["cmd"], 30, 2))
-    watch.start_grace(10.0)
+    watch.kill_by(12.0)
     assert watch.step(11.9, 20.0, lost=False)[0] is Action.NOTHING
     assert watch.step(12.0, 20.0, lost=False)[0] is Action.KILL
     assert not watch.expired
@@ -119,5 +119,13 @@ def test_long_grace_period_does_not_prevent_extension():
 
 def test_grace_period_of_a_requested_stop_ends_with_the_lease():
     watch = LeaseWatch(Job(["cmd"], 30, 5))
-    watch.start_grace(10.0)
+    watch.kill_by(15.0)
     assert watch.step(10.1, 0.1, lost=False)[0] is Action.KILL
+
+
+def test_lease_is_extended_through_a_grace_period_that_outlasts_it():
+    line = Timeline(30, 5, extend=True)
+    line.extends = True
+    line.watch.kill_by(line.now_s + 95)
+    line.run_until(line.now_s + 96)
+    assert line.done() == [Action.EXTEND] * 9 + [Action.KILL]

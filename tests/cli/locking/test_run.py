@@ -409,3 +409,10 @@ def test_full_stderr_pipe_delays_neither_the_kill_nor_the_release(ticketing):
         done = subprocess.run(command, env=ticketing.environment, stderr=stalled, timeout=TIMEOUT_S)
     assert done.returncode == 124
     assert shell(f"{BIN}/ticketing run stalled --wait 0 -- true", ticketing.environment) == (0, "", "")
+
+
+def test_grace_may_outlast_the_lease_only_if_that_is_extended(ticketing):
+    words = ("run", "patient", "--grace", "30m")
+    assert ticketing.run(*words, "--", "true") == (0, "", "")
+    code, _, err = ticketing.run(*words, "--no-extend", "--", "true")
+    assert (code, "must be shorter than the lease" in err) == (2, True)

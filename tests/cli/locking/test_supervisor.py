@@ -3,6 +3,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import select
 import signal
 import subprocess
@@ -218,7 +219,7 @@ def test_each_signal_is_forwarded_once(run: Start) -> None:
 
 def test_stop_signal_also_stops_background_processes(run: Start) -> None:
     stubborn = "sh -c \"trap '' INT TERM; echo \\$\\$ >> $MARK; sleep 60; sleep 60\" &"
-    running = run("sh", "-c", f"{stubborn} echo $$ >> $MARK; exec sleep 60", grace_s=0.3)
+    running = run("sh", "-c", f"{stubborn} echo $$ >> $MARK; exec sleep 60", chosen_grace_s=0.3)
     until_sync(lambda: len(running.marks()) == 2)
     running.process.send_signal(signal.SIGINT)
     code, _, err = running.finish()
@@ -311,7 +312,11 @@ def test_lock_is_kept_while_a_process_cannot_be_killed(run):
     until_sync(lambda: running.lock_events().count("extended") > extensions)
     assert "released" not in running.lock_events()
     code = running.finish("\n")[0]
-    assert (code, running.lock_events()[-1], f"({running.marks()[0]})" in warning) == (124, "released", True)
+    assert (code, running.lock_events()[-1], f" {running.marks()[0]} (sh)" in warning) == (
+        124,
+        "released",
+        True,
+    )
 
 
 @pytest.mark.parametrize(
@@ -379,9 +384,119 @@ def test_hold_beyond_the_longest_lease_is_extended_and_then_handed_over(run):
     assert (running.lock_events()[0], running.lock_events()[-1]) == ("extended", "final-250")
 
 
-def test_stop_signal_ends_a_hold(run):
-    running = run("true", lease_s=2, grace_s=0.2, hold_s=3600, extends=True)
-    until_sync(running.lock_events)
+@pytest.mark.parametrize(
+    ("hold_s", "said"), [(200, "ticketing release a/key 1850000000000000"), (3600, "before the hold ends")]
+)
+def test_cancelled_job_leaves_the_rest_of_its_hold_as_a_lease(run, hold_s, said):
+    running = run("sh", "-c", "echo ready > $MARK; exec sleep 60", hold_s=hold_s, extends=True)
+    running.wait_for_mark("ready")
     running.process.terminate()
-    code, _, err = running.finish()
-    assert (code, running.lock_events()[-1], "of --hold-at-least left" in err) == (0, "released", True)
+    exit_code, _, err = running.finish()
+    (event,) = running.lock_events()
+    assert (exit_code, said in err) == (143, True)
+    assert min(hold_s, 250) - TIMEOUT_S <= int(event.removeprefix("final-")) <= min(hold_s, 250)
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        ({"hold_s": 200, "lease_s": 250}, 0),
+        ({"hold_s": 3600, "lease_s": 250, "extends": True}, 1),
+        ({"hold_s": 200, "lease_s": 100}, 1),
+    ],
+    ids=["covered", "beyond the longest lease", "no answer"],
+)
+def test_stop_signal_during_a_hold_fails_unless_a_lease_covers_the_rest(run, options, code):
+    running = run("sh", "-c", "echo $PPID > $MARK", **options)
+    guard = int(until_sync(running.marks)[0])
+    until_sync(lambda: not Path(f"/proc/{guard}").exists())  # The supervisor has seen the job's end.
+    running.process.terminate()
+    exit_code, _, err = running.finish()
+    assert (exit_code, "before the hold ends" in err) == (code, bool(code))
+    assert "released" not in running.lock_events()
+
+
+TOOL = """
+import os, signal, subprocess, sys
+mark = open(os.environ["MARK"], "a", buffering=1)
+stops = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP}
+signal.pthread_sigmask(signal.SIG_BLOCK, stops)
+mark.write("ready\\n")
+mark.write(signal.sigwait(stops).name + "\\n")
+unblock = lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, stops)
+helper = subprocess.Popen(["sh", "-c", "until [ -e $MARK.go ]; do sleep 0.05; done"], preexec_fn=unblock)
+mark.write("saving\\n")
+mark.write("spoilt\\n" if helper.wait() or signal.sigpending() else "saved\\n")
+"""
+"""Cleans up with a helper until the test lets it finish. A second signal to either process spoils that."""
+LAUNCHER = """
+import os, signal, subprocess, sys, time
+subprocess.Popen([sys.executable, "-c", sys.argv[1]])
+for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+    signal.signal(number, lambda *_: None)
+while not (os.path.exists(os.environ["MARK"]) and "saving" in open(os.environ["MARK"]).read()):
+    time.sleep(0.02)
+sys.exit(9)
+"""
+"""Exits in the middle of its tool's clean-up."""
+CANCELLED = (sys.executable, "-c", LAUNCHER, TOOL)
+
+
+def cancel(running, name="SIGTERM"):
+    """Send a stop signal to a `CANCELLED` job, and return the line that names what is left of it."""
+    running.wait_for_mark("ready")
+    running.process.send_signal(getattr(signal, name))
+    return running.process.stderr.readline()
+
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+def test_cancelled_tool_gets_one_signal_and_keeps_the_lock_until_it_has_saved(run, name):
+    running = run(*CANCELLED, lease_s=4, grace_s=0.1, extend=True, extends=True)
+    assert re.search(r"exit: \d+ \(python.*\d+ \(sh\).* SIGKILL in 9m5", cancel(running, name))
+    extensions = len(running.lock_events())
+    until_sync(lambda: len(running.lock_events()) > extensions + 1)
+    running.mark.with_suffix(".go").touch()
+    assert (running.finish()[0], running.marks()) == (9, ["ready", name, "saving", "saved"])
+    assert running.lock_events()[-1] == "released"
+
+
+def test_ctrl_c_on_a_terminal_reaches_a_launchers_tool_once(tmp_path):
+    mark = tmp_path / "mark"
+    settings = json.dumps({"lease_s": 200, "grace_s": 0.1, "log": str(tmp_path / "log")})
+    options = {"env": os.environ | {"MARK": str(mark)}, "stderr": subprocess.PIPE}
+    with on_terminal([sys.executable, SCRIPT, settings, *CANCELLED], **options) as (process, terminal):
+        until_sync(lambda: mark.exists() and mark.read_text())
+        os.write(terminal, b"\x03")
+        with process.stderr:
+            assert b"Keeping the lock" in process.stderr.readline()
+            mark.with_suffix(".go").touch()
+            assert process.wait(TIMEOUT_S) == 9
+    assert mark.read_text().split() == ["ready", "SIGINT", "saving", "saved"]
+
+
+def test_second_stop_signal_kills_what_a_cancelled_job_has_left(run):
+    running = run(*CANCELLED, lease_s=200)
+    cancel(running)
+    running.process.terminate()
+    assert (running.process.wait(TIMEOUT_S), running.marks()[-1]) == (9, "saving")
+    assert "because of a second stop signal" in running.process.stderr.read()
+    assert running.lock_events() == ["released"]
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [({"lease_s": 6}, 11), ({"lease_s": 200, "max_time_s": 6}, 124)],
+    ids=["lease", "max-time"],
+)
+def test_clean_up_ends_with_the_lease_and_at_max_time(run, options, code):
+    running = run(*CANCELLED, grace_s=0.2, **options)
+    cancel(running)
+    assert (running.finish()[0], running.marks()[-1]) == (code, "saving")
+
+
+def test_background_command_that_ignores_sigint_gets_sigterm(run):
+    background = "sh -c \"trap 'echo term >> $MARK; exit' TERM; echo ready >> $MARK; sleep 60 & wait\" &"
+    running = run("sh", "-c", f"{background} wait", lease_s=200)
+    running.wait_for_mark("ready")
+    running.process.send_signal(signal.SIGINT)
+    assert (running.finish()[0], running.marks()) == (130, ["ready", "term"])

@@ -40,7 +40,7 @@ class SignalRelay:
         if identify_sender and sys.platform.startswith("linux"):
             signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers)
             self._descriptor = _signalfd(self._numbers)
-            self._loop.add_reader(self._descriptor, self._read)
+            self._loop.add_reader(self._descriptor, self.read)
         else:
             for number in self._numbers:
                 self._loop.add_signal_handler(number, self._handle, number)
@@ -59,9 +59,10 @@ class SignalRelay:
     def _handle(self, number: int) -> None:
         self.on_signal(number, number in (signal.SIGINT, signal.SIGQUIT))
 
-    def _read(self) -> None:
+    def read(self) -> None:
+        """Deliver the signals that have arrived, without waiting for the event loop. That needs a signalfd."""
         with contextlib.suppress(BlockingIOError):
-            while content := os.read(self._descriptor, _INFO_BYTES):
+            while self._descriptor >= 0 and (content := os.read(self._descriptor, _INFO_BYTES)):
                 number, _errno, code = struct.unpack_from("Iii", content)
                 self.on_signal(number, code == _SI_KERNEL)
 
