@@ -14,10 +14,12 @@ from pathlib import Path
 
 import psycopg
 import pytest
+import yaml
 
 from tests.fencing.samples.published import FENCING, changed, sample
 from tests.support.cli_process import TIMEOUT_S, Ticketing, alive
 from tests.support.cluster import until_queued
+from tests.support.needs import conda_program
 from tests.support.postgres import USER, binaries, postgres  # noqa: F401 - a fixture
 from tests.support.runbook import examples
 from tests.support.waiting import until, until_sync
@@ -61,7 +63,7 @@ def start(standalone, work):
     """Start a script in `work`, which is also the first entry of its PATH."""
 
     def start(script, **variables):
-        environment = Ticketing(standalone.config).environment | variables
+        environment = Ticketing(standalone.config).environment | {"JOB_ID": "41"} | variables
         environment["PATH"] = f"{work}:{environment['PATH']}"
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
         return subprocess.Popen(
@@ -98,7 +100,7 @@ async def test_two_pipelines_take_turns_through_a_leader_kill(make_cluster, work
         for step in steps:
             pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
             process = await asyncio.create_subprocess_shell(
-                step, cwd=workspace, env=environment, start_new_session=True, **pipes
+                step, cwd=workspace, env=environment | {"JOB_ID": name}, start_new_session=True, **pipes
             )
             output += (await process.communicate())[0].decode()
             assert process.returncode == 0, output
@@ -130,7 +132,9 @@ def test_pipeline_that_has_lost_its_lock_does_not_begin_the_next_step(start, wor
         write_program(work / f"{task}.sh", f"echo {task}")
     deploy, test, release = blocks("Hold a lock across a pipeline's steps")
     assert finish(start(deploy)) == (0, "deploy\n", "")
-    assert finish(start("ticketing locks revoke staging $(cat staging.token) --reason test --yes"))[0] == 0
+    assert (
+        finish(start("ticketing locks revoke staging $(cat ../41.staging.token) --reason test --yes"))[0] == 0
+    )
     assert [finish(start(step))[:2] for step in (test, release)] == [(10, "")] * 2
 
 
@@ -141,6 +145,83 @@ def test_last_step_does_nothing_if_the_first_got_no_lock(start):
     assert (code, finish(start(changed(deploy, "--wait 1h", "--wait 0")))[0]) == (0, 3)
     assert finish(start(release)) == (0, "", "")
     assert finish(start(f"ticketing release staging {token}"))[0] == 0
+
+
+def test_checkout_between_the_steps_does_not_lose_the_token(start, work):
+    for task in ("deploy", "test"):
+        write_program(work / f"{task}.sh", "true")
+    assert finish(start("git init -q && git add ."))[0] == 0
+    steps = blocks("Hold a lock across a pipeline's steps")
+    results = [finish(start(f"git clean -ffdxq\n{step}"))[:2] for step in steps]
+    assert results == [(0, ""), (0, "extended\n"), (0, "released\n")]
+
+
+def start_step(start, work, text, **variables):
+    """Start a step as GitHub's runner does. A signal to the result reaches only the step's shell."""
+    (work / "step").write_text(text)
+    return start("exec bash -e step", **variables)
+
+
+@pytest.mark.parametrize("title", [None, "Hold a lock across a pipeline's steps"], ids=["run", "acquire"])
+def test_step_that_is_cancelled_while_it_waits_deploys_nothing(start, work, title):
+    for name in ("deploy.sh", "deploy-and-test.sh"):
+        write_program(work / name, "touch deployed")
+    token = finish(start("ticketing acquire staging --lease 250"))[1]
+    step = start_step(start, work, blocks(title)[0], CI="true")
+    assert step.stderr.readline().startswith("Waiting: staging is held")
+    step.send_signal(signal.SIGINT)
+    if title is None:
+        step.wait(TIMEOUT_S)
+    assert finish(start(f"ticketing release staging {token}"))[0] == 0
+    assert (finish(step)[0] != 0, (work / "deployed").exists()) == (True, False)
+    if title is not None:
+        assert finish(start(blocks(title)[-1]))[:2] == (0, "released\n")
+
+
+def pipeline_file(title, standalone):
+    (text,) = examples("scripts.md", title, "yaml")
+    return changed(text, "/etc/ticketing/client.toml", str(standalone.config))
+
+
+def test_github_workflow_passes_actionlint(standalone):
+    words = [conda_program("actionlint-1.7", "actionlint"), "-"]
+    done = subprocess.run(
+        words, input=pipeline_file("GitHub Actions", standalone), capture_output=True, text=True
+    )
+    assert (done.returncode, done.stdout) == (0, ""), done.stderr
+
+
+@pytest.mark.parametrize("test_code", [0, 1], ids=["passes", "fails"])
+def test_github_workflow_holds_the_key_through_its_steps(start, work, standalone, tmp_path, test_code):
+    (work / "staging.yml").write_text(pipeline_file("GitHub Actions", standalone))
+    rival = 'ticketing acquire staging --wait 0; echo "${0##*/} $?" >> ' + shlex.quote(
+        str(log := tmp_path / "log")
+    )
+    write_program(work / "deploy.sh", f"#!/bin/sh\n{rival}")
+    write_program(work / "test.sh", f"#!/bin/sh\n{rival}; exit {test_code}")
+    # On the host, and with its own checkout, act needs neither Docker nor the network.
+    act = [conda_program("act-0.2", "act"), "push", "-W", "staging.yml", "-P", "self-hosted=-self-hosted"]
+    offline = ["--action-offline-mode", "--no-cache-server", "--container-daemon-socket", "-"]
+    variables = {name: str(tmp_path) for name in ("HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME")}
+    variables |= {"ACT_DISABLE_VERSION_CHECK": "1", "DOCKER_HOST": f"unix://{tmp_path}/no-docker"}
+    code, out, err = finish(start(shlex.join(map(str, act + offline)), **variables))
+    assert (code, out.count("| extended"), out.count("| released")) == (test_code, 2, 1), out + err
+    assert log.read_text() == "deploy.sh 3\ntest.sh 3\n"
+
+
+def test_gitlab_job_names_the_job_that_it_waits_for(start, work, standalone):
+    job = yaml.safe_load(pipeline_file("GitLab CI", standalone))["staging"]
+    write_program(work / "deploy-and-test.sh", "echo deploying; until [ -e go ]; do sleep 0.05; done")
+
+    def start_job(number):
+        return start("\n".join(job["script"]), CI="true", CI_JOB_URL=f"jobs/{number}", **job["variables"])
+
+    first = start_job(41)
+    assert first.stdout.readline() == "deploying\n"
+    second = start_job(42)
+    assert 'note "jobs/41"' in second.stderr.readline()
+    (work / "go").touch()
+    assert [finish(each)[:2] for each in (first, second)] == [(0, ""), (0, "deploying\n")]
 
 
 class Migration:
@@ -244,19 +325,20 @@ def test_two_rolling_reboots_take_down_one_host_at_a_time(start, work):
 
 TOOL = """
 import signal
-signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+stops = {signal.SIGINT, signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, stops)
 print("applying", flush=True)
-signal.sigwait({signal.SIGTERM})
-print("interrupted again" if signal.sigtimedwait({signal.SIGTERM}, 0.5) else "saved")
+signal.sigwait(stops)
+print("interrupted again" if signal.sigtimedwait(stops, 0.5) else "saved")
 """
 
 
 def test_cancelled_tool_gets_one_signal_and_saves_its_state(start, work):
     write_program(work / "tofu", f"#!/bin/sh\nexec {shlex.join([sys.executable, '-c', TOOL])}")
     (command,) = blocks("Give a tool time to save its state")
-    step = start(f"exec {command}")
+    step = start_step(start, work, command)
     assert step.stdout.readline() == "applying\n"
-    step.terminate()
+    step.send_signal(signal.SIGINT)
     assert finish(step) == (0, "saved\n", "")
 
 
