@@ -295,12 +295,18 @@ def test_ctrl_c_stops_a_shell_loop(ticketing, tmp_path, line):
     rounds = tmp_path / "rounds"
     rounds.touch()
     words = ["bash", "-c", f"for n in 1 2; do {BIN}/ticketing {line}; done"]
-    with on_terminal(words, cwd=tmp_path, env=ticketing.environment) as (shell, keyboard):
+    with (
+        (tmp_path / "log").open("w") as log,
+        on_terminal(words, cwd=tmp_path, env=ticketing.environment, stderr=log) as (shell, keyboard),
+    ):
         guard = until_sync(rounds.read_text).strip()
         until_sync(lambda: not guard or not Path("/proc", guard).exists())
         os.write(keyboard, b"\x03")
         assert shell.wait(TIMEOUT_S) == -signal.SIGINT
     assert rounds.read_text().count("\n") == 1
+    if "--hold-at-least" in line:  # The key stays locked, and the warning says how to free it.
+        (hint,) = re.findall("`ticketing (release .*)`", (tmp_path / "log").read_text())
+        ticketing.ok(*hint.split())
     ticketing.ok("run", "loop", "--wait", "0", "--", "true")
 
 
