@@ -827,9 +827,19 @@ def _lock_options(
 _cached_lock_options = lru_cache(maxsize=256, typed=True)(_lock_options)
 
 
-def _validate(key: str, wait: Seconds, lease: Seconds, budget: Seconds) -> tuple[bytes, int, int, int]:
+def _durations(wait: Seconds, lease: Seconds, budget: Seconds) -> tuple[int, int, int]:
     wait_ns, lease_s = arguments.wait_ns(wait), arguments.lease_seconds(lease, new_grant=True)
-    budget_ns = arguments.budget_ns(budget, lease_s)
+    return wait_ns, lease_s, arguments.budget_ns(budget, lease_s)
+
+
+_cached_durations = lru_cache(maxsize=256, typed=True)(_durations)
+
+
+def _validate(key: str, wait: Seconds, lease: Seconds, budget: Seconds) -> tuple[bytes, int, int, int]:
+    try:
+        wait_ns, lease_s, budget_ns = _cached_durations(wait, lease, budget)
+    except TypeError:  # an argument is unhashable
+        wait_ns, lease_s, budget_ns = _durations(wait, lease, budget)
     return arguments.key_bytes(key), wait_ns, lease_s, budget_ns
 
 

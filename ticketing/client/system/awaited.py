@@ -54,11 +54,17 @@ class Unawaited:
 def must_be_awaited(method: F) -> F:
     """Decorate an async method that has a `_sync` form, so that its coroutine raises `TypeError` in a truth test."""
 
-    def call(*args: Any, **kwargs: Any) -> Unawaited:
+    def with_arguments(*args: Any, **kwargs: Any) -> Unawaited:
         result = Unawaited()
         result.coroutine = method(*args, **kwargs)
         return result
 
+    def without_arguments(self: object) -> Unawaited:  # Python makes this call much faster.
+        result = Unawaited()
+        result.coroutine = method(self)
+        return result
+
+    call = without_arguments if method.__code__.co_argcount == 1 else with_arguments
     # `mock.create_autospec` and web frameworks must still see a coroutine function.
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
