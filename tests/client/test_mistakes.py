@@ -135,7 +135,7 @@ async def test_adopted_tickets_block_reports_a_lost_lease(new_server, new_broker
         else:
             request.extended() if request.opcode == frames.EXTEND else request.not_held()
 
-    server = await new_server(inspection=True)
+    server = await new_server(scripts_inspections=True)
     server.answer = answer
     ticket = await new_broker(server).adopt("key", 5)
 

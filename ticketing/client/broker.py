@@ -141,7 +141,8 @@ class TicketBroker:
         """Create a broker from a `client.toml`. Unlike the command, it ignores contexts and a node's directory.
 
         `TICKETING_ADDRS`, `TICKETING_TOKEN` and `TICKETING_TLS` override the file. Whenever a connection fails,
-        the broker reads the file again, so a new client token or address needs no restart.
+        the broker reads the file again, so a new client token or address needs no restart. It ignores a file that
+        lists no known address of its cluster, and logs an error.
 
         Args:
             path: A `client.toml` or its directory. Defaults to `TICKETING_CONFIG`, and then to the first
@@ -245,7 +246,6 @@ class TicketBroker:
             note: Up to 256 bytes of text without control characters, such as an address. `inspect` and `watch` show it
                 with the grant.
             shared: Hold the key as one of up to 65,535 readers. Writers use the default, and all share one queue.
-                Entering raises `Unsupported` if a node is too old for readers.
             confirm_release: Wait for the response to the release when the block ends. False saves that round trip,
                 but a failed release is only logged, and a revocation since the last extension raises nothing.
                 `Ticket.release` always waits.
@@ -291,7 +291,7 @@ class TicketBroker:
         """Like `lock`, for 1 to 16 keys that are granted together, with one fencing token and one lease.
 
         No key is held while waiting, so overlapping sets cannot deadlock. A decorator takes format strings, or a
-        function that returns the keys. Entering raises `Unsupported` if a node is too old for key sets.
+        function that returns the keys.
         With `max_waiting`, the call counts on each of its keys, and any full key refuses it.
         """
         keys = keys if callable(keys) else arguments.key_set(keys)
@@ -329,9 +329,9 @@ class TicketBroker:
     ) -> Lock:
         """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
 
-        Entering raises `LockConflict` if the name is in use as a lock or with another limit, and `Unsupported` if a
-        node is too old for semaphores. With `allow_other_limits`, another limit is no conflict: the request waits until
-        its own limit and every holder's allow it.
+        Entering raises `LockConflict` if the name is in use as a lock or with another limit. With
+        `allow_other_limits`, another limit is no conflict: the request waits until its own limit and every holder's
+        allow it.
         """
         limit = arguments.permit_limit(limit)
         return self._lock(
@@ -584,8 +584,7 @@ class TicketBroker:
         """Return who holds and awaits a key. This takes no lock, so the answer may be out of date when it arrives.
 
         Raises:
-            TicketError: `NotConnected` if no leader answers within 5 s, `Unsupported` if the leader is too old,
-                `AccessDenied`, `AuthError` or `ServerBusy`.
+            TicketError: `NotConnected` if no leader answers within 5 s, `AccessDenied`, `AuthError` or `ServerBusy`.
 
         """
         work = partial(inspection.inspect, arguments.key_bytes(key), 0)
@@ -666,6 +665,7 @@ class TicketBroker:
 
         Raises:
             AuthError: The cluster rejects the client token.
+            Unsupported: The nodes are too old for this library.
 
         """
         work = partial(_wait_ready, arguments.nanoseconds("timeout", timeout))
@@ -871,6 +871,6 @@ async def _wait_ready(timeout_ns: int, dispatcher: Dispatcher) -> bool:
     ready = await dispatcher.wait_ready(timeout_ns)
     if dispatcher.closing:
         raise BrokerClosed("the broker is closed")
-    if dispatcher.pool.token_refused:
+    if dispatcher.pool.cannot_become_ready:
         raise refusal_error(dispatcher)
     return ready
