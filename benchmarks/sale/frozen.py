@@ -61,7 +61,7 @@ class _Trial:
             self._database.pool(BUYERS, LIMIT_S) as pool,
             self._system.asynchronous(self._recipe.client) as lock,
         ):
-            worker = Worker(pool, lock, LIMIT_S)
+            worker = Worker(pool, lock)
             await asyncio.gather(*(self._buy(worker, role) for _ in range(BUYERS)))
 
     async def _buy(self, worker: Worker, role: int) -> None:

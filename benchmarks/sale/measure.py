@@ -66,7 +66,7 @@ async def open_fleet(
     async with contextlib.AsyncExitStack() as stack:
         for _ in range(size):
             lock = await stack.enter_async_context(system.asynchronous(recipe.client))
-            fleet.append(Worker(pool, lock, IDLE_S))
+            fleet.append(Worker(pool, lock))
         await asyncio.gather(
             *(
                 recipe.buy(fleet[number % size], Order(item, lambda: None))

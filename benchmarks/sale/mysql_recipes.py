@@ -30,7 +30,7 @@ async def row_lock(worker: Worker, order: Order) -> None:
 async def fenced_block(worker: Worker, order: Order) -> None:
     def buy() -> None:
         lock = worker.lock(order.item)
-        with fenced_transaction(lock, connect=worker.pool.connection, idle_timeout=worker.idle_s) as (db, _):
+        with fenced_transaction(lock, connect=worker.pool.connection) as (db, _):
             sell(db, order)
 
     await asyncio.to_thread(buy)

@@ -51,8 +51,7 @@ async def permits(worker: Worker, order: Order) -> None:
 
 async def fenced_block(worker: Worker, order: Order, **options: bool) -> None:
     lock, connect = worker.lock(order.item), worker.pool.acquire
-    block = fenced_transaction_async(lock, connect=connect, idle_timeout=worker.idle_s, **options)
-    async with block as (db, _):
+    async with fenced_transaction_async(lock, connect=connect, **options) as (db, _):
         await sell(db, order)
 
 

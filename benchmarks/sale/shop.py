@@ -36,7 +36,6 @@ class Worker:
 
     pool: asyncpg.Pool
     lock: Callable[..., Any]
-    idle_s: int
     queues: dict[str, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
 
 

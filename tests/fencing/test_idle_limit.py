@@ -2,12 +2,13 @@
 
 import math
 import sqlite3
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 
 import psycopg
 import pytest
 
 from tests.fencing.tills import TILLS, on
+from tests.support.waiting import until_sync
 from ticketing import FakeTicket
 from ticketing.fencing import advance_marks, create_marks, fenced_transaction, fenced_transaction_async
 
@@ -25,6 +26,33 @@ def test_advance_marks_limits_its_own_transaction_to_the_lease(postgresql_url, s
         assert db.execute(show).fetchone() == (limit,)
         db.commit()
         assert db.execute(show).fetchone() == (server,)
+
+
+@on(*(each for each in TILLS if each[0] != "sqlite" and "pipeline" not in each[1]))
+@pytest.mark.parametrize("writes", [False, True])
+def test_the_limits_error_is_the_drivers_and_names_the_option(till, writes):
+    others = {
+        "postgresql": "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction'",
+        "mysql": "SELECT id FROM information_schema.processlist WHERE db = DATABASE() AND id <> CONNECTION_ID()",
+    }[till.database]
+
+    async def scenario():
+        try:
+            async with till.fenced(FakeTicket(), idle_timeout=1):
+                await till.sell(1)
+                until_sync(lambda: not till.outside(others), "the session ends")
+                if writes:
+                    await till.sell(2)
+        except Exception as error:
+            errors.append(error)
+
+    errors = []
+    with suppress(Exception):  # The till commits at its end, which fails on a closed connection.
+        till.run(scenario)
+    (error,) = errors
+    assert not type(error).__module__.startswith(("ticketing", "builtins")), repr(error)
+    assert ["longer idle_timeout" in note for note in error.__notes__] == [True], repr(error)
+    assert till.sold() == []
 
 
 @on(*TILLS)

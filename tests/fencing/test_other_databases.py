@@ -10,7 +10,7 @@ from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from tests.fencing.shops import new_engine
+from tests.fencing.shops import STOCK, new_engine
 from tests.fencing.tills import Sale, Till, on
 from ticketing import FakeTicket
 from ticketing.fencing import NoTransactionError, fenced_transaction, fenced_transaction_async
@@ -32,7 +32,7 @@ def test_djangos_other_alias_fails_the_block_unless_it_is_named(till, audit, mon
         early = (other := db.connections["audit"]).cursor()
         try:
             for cursor in other.cursor, lambda: early:
-                with pytest.raises(NoTransactionError, match=r"'audit'.*other_databases"):
+                with pytest.raises(NoTransactionError, match=r"'audit'.*using='default'.*other_databases"):
                     async with till.fenced(FakeTicket()):
                         await till.sell(1)
                         with suppress(NoTransactionError):
@@ -71,6 +71,16 @@ def test_a_sessions_other_bind_fails_the_block_unless_it_is_named(till, audit):
         with pytest.raises(TypeError, match="pass a list"):
             fenced_transaction(FakeTicket(), session, other_databases=audit.engine)
     assert audit.sold() == [2, 3]
+
+
+@on(("sqlite", "sqlite3"))
+def test_a_session_without_a_default_bind_is_fenced_in_the_database_that_is_not_named(till, audit):
+    with Session(binds={STOCK: till.engine, Sale: audit.engine}) as session:
+        with pytest.raises(ValueError, match="all but one as other_databases"):
+            fenced_transaction(FakeTicket(), session).__enter__()
+        with fenced_transaction(FakeTicket(), session, other_databases=[audit.engine]):
+            pass
+    assert [each.outside("SELECT token FROM ticketing_marks") for each in (till, audit)] == [[1], []]
 
 
 @on(("sqlite", "sqlite3"))
