@@ -264,7 +264,7 @@ async def test_export_succeeds_while_the_others_have_every_row(cluster):
     await cluster.crash(cluster.leader)
     cluster.world.run(5 * SECOND)
     assert "exported 1 row" in await cluster.cli(f"locks history --output jsonl --until {sold_ms}")
-    assert "may lack rows" in await cluster.cli("locks history --export jsonl", 7)
+    assert "may lack grants" in await cluster.cli("locks history --export jsonl", 7)
 
 
 @pytest.mark.costly
@@ -282,7 +282,7 @@ async def test_export_fails_if_only_a_lost_node_was_there(cluster):
     for machine in (cluster.leader, other):
         await cluster.crash(machine)
     text = await cluster.cli(f"locks history --export csv --until {sold_ms}", 7)
-    assert ('"seen"' in text, '"missed"' in text, "may lack rows" in text) == (True, False, True)
+    assert ('"seen"' in text, '"missed"' in text, "may lack grants" in text) == (True, False, True)
     assert '"seen"' in await cluster.cli(f"locks history --export csv --since {back_ms} --until {sold_ms}")
 
 

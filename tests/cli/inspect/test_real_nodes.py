@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 
 import pytest
 
@@ -73,12 +74,57 @@ async def test_without_a_leader_answers_say_that_they_may_be_stale(cluster):
         await cluster.cli("locks history")
         await cluster.crash(machine)
     cluster.world.run(5 * SECOND)
-    for command in ("locks list", "locks history"):
-        text = await cluster.cli(command)
+    for command, code in (("locks list", 7), ("locks history", 0)):
+        text = await cluster.cli(command, code)
         assert ("report" in text, "no leader answered" in text) == (True, True)
-    assert (await cluster.cli("locks list other/ -o json"))["stale"]
+    assert (await cluster.cli("locks list other/ -o json", 7))["stale"]
     assert "nothing was revoked" in await cluster.cli("locks revoke --holder web-1 --reason r --yes", 7)
     assert "cannot reach a majority" in await cluster.cli("events")
+
+
+async def test_a_pipe_gets_whole_lists_and_an_export_has_every_held_lock(cluster, monkeypatch, tmp_path):
+    for module in ("reports.models", "admin.listing", "cli.commands.locks.options"):
+        monkeypatch.setattr(f"ticketing.{module}.PAGE_MAX", 2)
+    for module in ("history", "scans"):
+        monkeypatch.setattr(f"ticketing.node.admin.{module}.SLICE", 4)
+    shards = [f"shard/{number}" for number in range(7)]
+    for key in shards:
+        cluster.ask(cluster.client(key), key)
+    for name in "abcde":
+        cluster.ask(cluster.client(name), "pool", limit=5)
+    cluster.ask(cluster.client("set"), "x", "y")
+    assert await keys(cluster, "shard/") == shards
+    assert len((await cluster.cli("locks show pool -o json"))["permits"]) == 5
+
+    async def exported(options=""):
+        text = await cluster.cli(f"locks history --export jsonl {options}")
+        return [json.loads(line)["key"] for line in text.splitlines() if line.startswith("{")]
+
+    everything = [*shards, *["pool"] * 5, "x", "y"]
+    assert await exported() == everything
+    for file in list(tmp_path.rglob("grants-2.sqlite3")):  # The limits delete old entries in the same way.
+        file.unlink()
+    assert await exported() == everything
+    assert [await exported(each) for each in ("y", "--holder shard/6", "--kind released")] == [
+        ["y"],
+        shards[6:],
+        [],
+    ]
+
+
+async def test_search_for_a_moment_names_the_later_end(cluster):
+    holder = cluster.client("deploy")
+    cluster.ask(holder, "prod")
+    moment_ms = cluster.leader.wall_ns() // MS
+    cluster.world.run(4 * SECOND)
+    holder.send(frames.encode_release(holder.token(), b"prod"))
+    cluster.world.run(200 * MS)
+    (row,) = (
+        line
+        for line in (await cluster.cli(f"locks history prod --until {moment_ms}")).splitlines()
+        if "deploy" in line
+    )
+    assert re.search(r"granted .* 4\.\d s +released at 2027-", row), row
 
 
 async def test_sorted_lists_search_beyond_the_head_of_their_order(cluster, monkeypatch):

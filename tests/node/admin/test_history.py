@@ -154,7 +154,19 @@ def test_a_period_shows_the_grant_that_spans_it(cluster):
     cluster.request(client, frames.encode_release(token, b"k"), b"R")
     cycle(cluster, client, b"k")
     assert [(event["what"], event["token"]) for event in while_held] == [("granted", str(token))]
-    assert history(cluster.leader, b"k", **period) == history(cluster.leader, **period) == while_held
+    (end,) = history(cluster.leader, b"k", token=token, kinds=("released",))
+    expected = [while_held[0] | {"ended_ms": end["time_ms"], "outcome": "released"}]
+    assert history(cluster.leader, b"k", **period) == history(cluster.leader, **period) == expected
+
+
+def test_an_idle_leader_records_that_nothing_has_happened(cluster):
+    cycle(cluster, cluster.connect(cluster.leader), b"k")
+    write(cluster.leader)
+    quiet_from_ms = now_ms(cluster)
+    for _ in range(3):
+        cluster.world.run(recorder.REFRESH_NS // 2)
+        write(cluster.leader)
+    assert cluster.leader.database.recorded_period()[1] > quiet_from_ms + 10_000
 
 
 def test_permits_are_listed_in_the_order_of_their_ends(cluster):

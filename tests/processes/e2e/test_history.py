@@ -6,15 +6,15 @@ import time
 
 import pytest
 
-from tests.support.cluster import PROJECT, run_ticketing
-from tests.support.releases import restart
+from tests.support.cluster import PROJECT, run_ticketing, wait_status
+from tests.support.releases import LAST_RELEASE, restart
 from ticketing import TicketBroker
 
 PLANNED_PER_S = 5_000
 BUYERS = 64
 
 
-async def sell(cluster, seats, halfway=lambda: None):
+async def sell(cluster, seats, halfway=lambda: None, lease=60):
     """Return the buyers' own records: the fencing token, the key and the note of each sale."""
     sales, unsold, began_s = [], iter(range(seats)), time.monotonic()
 
@@ -22,7 +22,7 @@ async def sell(cluster, seats, halfway=lambda: None):
         for seat in unsold:
             await asyncio.sleep(began_s + seat / PLANNED_PER_S - time.monotonic())
             key, note = f"seat/{seat}", f"order {seat}"
-            async with broker.lock(key, wait=60, lease=60, note=note) as ticket:
+            async with broker.lock(key, wait=60, lease=lease, note=note) as ticket:
                 sales.append((ticket.token, key, note))
                 if seat == seats // 2:
                     halfway()
@@ -32,7 +32,7 @@ async def sell(cluster, seats, halfway=lambda: None):
     return sorted(sales)
 
 
-async def history(cluster, *options, program=PROJECT):
+async def history(cluster, *options, program=PROJECT, exits=0):
     """Return the JSON lines and the remarks of `locks history`."""
     code, out, err = await asyncio.to_thread(
         run_ticketing,
@@ -45,7 +45,7 @@ async def history(cluster, *options, program=PROJECT):
         within_s=60,
         program=program,
     )
-    assert code == 0, err
+    assert code == exits, err
     return [json.loads(line) for line in out.splitlines()], err
 
 
@@ -67,7 +67,42 @@ async def test_export_matches_the_buyers_records_through_a_crash_of_the_leader(c
     assert "warning" not in remarks
 
 
-@pytest.mark.parametrize("commit", ["f5aab883"])
+async def test_export_fails_after_a_crash_of_all_nodes_but_not_after_a_stop(cluster):
+    async def run(*words):
+        done = await asyncio.to_thread(run_ticketing, *words, folder=cluster.folder, within_s=90)
+        assert done.status == 0, done
+
+    async def start():
+        cluster.start()
+        await asyncio.gather(*map(wait_status, cluster.nodes))
+
+    async def export(*options, exits=0):
+        rows, remarks = await history(cluster, "--export", "jsonl", *options, exits=exits)
+        assert as_sales(rows) == sales
+        return remarks
+
+    await cluster.wait_healthy()
+    sales = await sell(cluster, 10, lease=5)
+    assert "warning" not in await export("--since", "1h")  # Nothing was granted before the cluster began.
+    await run("node", "stop", "--all", "--no-resume", "--yes")
+    for node in cluster.nodes:
+        await node.ended(30)
+    await start()
+    await run("form", "--yes")
+    await cluster.wait_healthy(60)
+    assert "the nodes were stopped" in await export("--since", "1h")
+    for node in cluster.nodes:
+        node.kill()
+    await start()
+    assert "1 gap" in await export(exits=9)
+    await run("form", "--yes")
+    await cluster.wait_healthy(60)
+    assert "1 gap" in await export(exits=9)
+    await history(cluster, "--json", "--since", "1h", exits=9)
+    await export("--allow-gaps")
+
+
+@pytest.mark.parametrize("commit", [LAST_RELEASE])
 async def test_either_command_reads_either_node_and_the_file_opens_whole(make_cluster, previous):
     cluster = make_cluster(1, program=previous)
     cluster.start()
@@ -79,7 +114,7 @@ async def test_either_command_reads_either_node_and_the_file_opens_whole(make_cl
     for program in (PROJECT, previous):
         await restart(node, program)
         await cluster.leader()
-        assert (await history(cluster, "--export", "jsonl"))[0] == exported
+        assert (await history(cluster, "--export", "jsonl", "--since", "1h"))[0] == exported
         (by_key,), _ = await history(cluster, key, "--json", program=previous)
         assert [event["what"] for event in by_key["events"]] == ["released", "granted"]
         for search in (["--note", note], ["--token", str(token)]):

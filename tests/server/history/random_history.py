@@ -130,6 +130,10 @@ def answers(store, seed, count):
     found = [{"export": exported(store), "events": store.events(1 << 62)}]
     for search in searches(seed, count):
         body = HistoryQueries.events(SimpleNamespace(stale=False), search, [], searched(store, search))
+        for event in body[
+            "events"
+        ]:  # These repeat the export, and the versions that we compare with lack them.
+            event.pop("ended_ms", None), event.pop("outcome", None)
         found.append({"search": repr(search), "body": body, "export": exported(store, search)})
     return json.loads(json.dumps(found))
 

@@ -1,17 +1,21 @@
 """Merging, deleting and damage leave every other grant as it was."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
 from tests.server.history.grants import at, batch_of, found, grant, release, write
 from tests.server.history.random_history import exported
+from tests.support.sampling import sample
 from ticketing.node.admin.recorder import HELD, RELEASED
 from ticketing.raft.types import MIB
 from ticketing.server.history import block_table
 from ticketing.server.history.blocks import PARTS, SPAN_TOKENS
+from ticketing.server.history.connection import Connection
 from ticketing.server.history.files import DAMAGED_FILE
+from ticketing.server.history.store import HistoryError
+from ticketing.server.settings import HistorySettings
 
 
 def stored_blocks(store):
@@ -103,3 +107,37 @@ def test_zeroed_page_inside_a_block_costs_only_that_block(store):
     assert_lacks_only(store, range(size, 2 * size), 3 * size)
     write(store, 3 * size, size)
     assert_lacks_only(store, range(size, 2 * size), 4 * size)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("table", sample(["blocks", "by_span", "by_order", "by_end", "by_age"], ["blocks"]))
+def test_no_changed_bit_of_a_summary_makes_the_history_spin_or_ends_it(store, monkeypatch, table):
+    for first in range(0, 3 * SPAN_TOKENS, SPAN_TOKENS):
+        write(store, first, 2)
+    page = store._open().db.value("SELECT rootpage FROM sqlite_master WHERE name = :name", name=table)
+    store.close()
+    intact, start = store.path.read_bytes(), (page - 1) * 4_096
+    first_row = start + int.from_bytes(intact[start + 5 : start + 7])
+    summaries, reads = block_table.BlockTable.summaries, []
+
+    def counted(*arguments, **values):
+        reads.append(None)
+        if len(reads) > 500:
+            pytest.fail("the history spins")
+        return summaries(*arguments, **values)
+
+    monkeypatch.setattr(block_table.BlockTable, "summaries", counted)
+    monkeypatch.setattr(Connection, "flush", lambda _: None)
+    later = 3 * SPAN_TOKENS + HistorySettings().max_age_ms // 100
+    for position in range(first_row, first_row + (start + 4_096 - first_row) // 3):
+        for bit in (1, 2, 128):
+            store.erase()
+            reads.clear()
+            store.path.write_bytes(
+                intact[:position] + bytes([intact[position] ^ bit]) + intact[position + 1 :]
+            )
+            with suppress(HistoryError):
+                exported(store)
+            for number in range(later, later + 600, 200):
+                write(store, number, key=b"later")
+            assert (store.fault, bool(found(store, key=b"later").rows)) == (None, True), (position, bit)

@@ -180,23 +180,6 @@ def test_newest_grants_come_first_and_a_shrinking_gap_names_the_rest(old_version
     assert gap_ends[-1] < gap_ends[0]
 
 
-@pytest.mark.usefixtures("one_span_a_write")
-def test_export_keeps_its_gap_when_the_conversion_ends_before_it(old_version, store, tmp_path, monkeypatch):
-    whole = old_version(tmp_path)[0]["export"]
-    monkeypatch.setattr("ticketing.server.history.database.PAGE_MAX", 2)
-    for _ in range(2):
-        store.write([], END_MS)
-    page = page_of(store, Search())
-    grants = page["grants"]
-    convert(store)
-    while page["next"]:
-        page = page_of(store, Search(), page["next"])
-        grants += page["grants"]
-    assert len(grants) < len(whole["grants"])
-    assert_names_what_it_lacks(page | {"grants": grants}, whole)
-    assert exported(store) == whole
-
-
 def watch_steps(patch, on_step):
     """Call `on_step` before each SQL statement that changes a file, and before each deletion of a file."""
     connect, unlink = Connection.executescript, Path.unlink

@@ -52,6 +52,51 @@ def test_old_grants_are_deleted_on_an_idle_node(store):
     assert [row.last_ms for row in found(store).rows] == [at(2)]
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_expired_keys_leave_the_files_of_an_idle_node(store, restarts):
+    write(store, 0, key=b"customer/17")
+    store.write([], at(1), [{"number": 1, "time_ms": at(1), "key": "customer/17"}])
+    if restarts:
+        store.close()
+    store.write([], at(2) + HistorySettings().max_age_ms)
+    assert [each.name for each in store.path.parent.iterdir() if b"customer" in each.read_bytes()] == []
+
+
+@pytest.mark.parametrize(
+    ("ends", "cause"),
+    [
+        (["stop"], "stopped"),
+        (["stop", "stop"], "stopped"),
+        (["crash"], "not_recorded"),
+        (["stop", "crash"], "not_recorded"),
+        (["crash", "stop"], "not_recorded"),
+        (["lose a batch"], "not_recorded"),
+        (["stop", "run the last release"], "not_recorded"),
+    ],
+)
+def test_gap_says_whether_the_previous_processes_recorded_everything(
+    store, tmp_path, monkeypatch, ends, cause
+):
+    write(store, 0)
+    for end in ends:
+        if end == "lose a batch":
+            with monkeypatch.context() as patch:
+                set_free(patch, MIB)
+                write(store, 1)
+            store.write([], at(2))
+        if end == "run the last release":  # It leaves the mark, and stores events.
+            store._open().mark_stop()
+            store.write([], at(1), [{"number": 1, "time_ms": at(1)}])
+        store.stop() if end in ("stop", "lose a batch") else store.close()
+        store = HistoryStore(tmp_path, HistorySettings())
+        store.start()
+    with closing(store):
+        assert [(gap.from_ms, gap.why) for gap in found(store).coverage.gaps] == [(at(1), cause)]
+        write(store, 5)
+        write(store, 7)
+        assert [gap.why for gap in found(store).coverage.gaps] == [cause, "not_recorded"]
+
+
 @pytest.mark.parametrize("key", ["좌석/1", "a\0b", "'%_\"\\", "007"])
 def test_any_key_is_found_as_it_was_written(store, key):
     write(store, 0, key=key.encode())

@@ -13,20 +13,22 @@ import typer
 
 from ticketing.admin.client import AdminClient, run_blocking
 from ticketing.admin.events import KINDS, EventFeed, Recent, Report, Selection
-from ticketing.advice import Prose
-from ticketing.cli.commands.locks.options import check_choice
+from ticketing.advice import Prose, cmd
+from ticketing.cli.commands.locks.options import AllowGaps, check_choice
 from ticketing.cli.commands.locks.period import Since, Until, day_heading, parse_period
 from ticketing.cli.completers import choices
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.cli.watchdog import watchdog
 from ticketing.console.cells import text, utc
-from ticketing.console.errors import ExitCode, say, usage_error, warn, whole_number
+from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error, warn, whole_number
 from ticketing.console.page.blocks import Block, Item
 from ticketing.console.result import Result
 from ticketing.console.story.folding import shorten
 from ticketing.console.story.line import Line
 from ticketing.console.story.story import Pacer, Story, tell
 from ticketing.console.text import Cell, Tone
+from ticketing.console.words import listed
+from ticketing.reports.models import PAGE_MAX
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 100_000
@@ -59,6 +61,7 @@ def events(
             help=f"Begin with the newest N lines (0 for all). Default: {LIMIT_DEFAULT}, or all with --since.",
         ),
     ] = None,
+    allow_gaps: AllowGaps = False,
     *,
     context: AdminContext,
 ) -> int:
@@ -66,6 +69,9 @@ def events(
 
     It prints one sentence for each thing that happened, and folds repeats into one line. It reads every node, so it
     also works without a leader. Times are in UTC. With --json, each line is one report, as with --all.
+
+    With --since and no --limit, an incomplete answer fails. The exit code is 7 if a node's events
+    are missing, and 9 if the period has too many.
     """
     default = LIMIT_DEFAULT if since is None else LIMIT_MAX
     count = default if limit is None else whole_number(limit, "--limit", 0, LIMIT_MAX) or LIMIT_MAX
@@ -92,10 +98,34 @@ def events(
             say("no recent events" if selection == Selection() else "no events match")
             if any(period):
                 say(period.describe(time.time_ns() // 1_000_000))
+        if since is not None and count == LIMIT_MAX and not allow_gaps:
+            _require_all(recent, selection)
 
     with watchdog() if follow else nullcontext():
         run_blocking(context.access, read)
     return ExitCode.DONE
+
+
+def _require_all(recent: Recent, selection: Selection) -> None:
+    accept = ", or add --allow-gaps to accept that"
+    if missing := [reply.name for reply in recent.replies if reply.error]:
+        raise CommandFailed(
+            f"the answer is incomplete, because it lacks events of {listed(missing)}",
+            ExitCode.UNREACHABLE,
+            hint="try again when " + cmd.STATUS + " shows every node" + accept,
+        )
+    if recent.ends_cut and (not selection.kinds or "lock" in selection.kinds):
+        raise CommandFailed(
+            f"the answer is incomplete, because it has only the newest {PAGE_MAX:,} expiries and revocations",
+            ExitCode.UNHEALTHY,
+            hint="export them with " + cmd.LOCKS_HISTORY(kind="expired,revoked", export="jsonl") + accept,
+        )
+    if len(recent.distinct(selection)) > LIMIT_MAX:
+        raise CommandFailed(
+            f"the answer is incomplete, because the period has more than {LIMIT_MAX:,} events",
+            ExitCode.UNHEALTHY,
+            hint="choose a shorter period or a --kind" + accept,
+        )
 
 
 def _parse_kinds(given: str | None) -> frozenset[str]:

@@ -15,9 +15,10 @@ from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_pages
 from ticketing.cli.arguments import client_access, parse_key
 from ticketing.cli.commands.locks.options import (
-    LIMIT_MAX,
+    LIMIT_HELP,
     Key,
     KeyOption,
+    parse_limit,
 )
 from ticketing.cli.commands.locks.text import (
     TRUNCATED,
@@ -38,7 +39,7 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.watch import interval, repeat
 from ticketing.console.cells import cell, seconds, text
-from ticketing.console.errors import ExitCode, whole_number
+from ticketing.console.errors import ExitCode
 from ticketing.console.numbers import duration
 from ticketing.console.output import printable
 from ticketing.console.page.blocks import WIDE, Column, Facts, Item, Page, Table
@@ -50,7 +51,6 @@ from ticketing.inputs.problems import ConfigError
 from ticketing.operate.lookup import admin_settings
 from ticketing.paths import exists
 from ticketing.reports.models import (
-    PAGE_MAX,
     Lock,
     LockDetail,
     Waiter,
@@ -66,8 +66,9 @@ def show(
     key: Key = None,
     key_option: KeyOption = None,
     limit: Annotated[
-        str, typer.Option(metavar="N", help="List at most N waiters (0 for all) and holders.")
-    ] = str(PAGE_MAX),
+        str | None,
+        typer.Option(metavar="N", help=f"List at most N waiters and holders (0 for all). {LIMIT_HELP}"),
+    ] = None,
     watch: Watch = False,
     every: Interval = "2",
     wide: Wide = False,
@@ -80,7 +81,7 @@ def show(
     Exits with 10 if the key has no holder and no waiters.
     """
     name, interval_s = parse_key(key, key_option), interval(every)
-    count = whole_number(limit, "--limit", 0, LIMIT_MAX)
+    count = parse_limit(limit, context)
     access = _client_only_access(context.flags)
 
     def fetch() -> Result:
@@ -111,10 +112,15 @@ def _client_only_access(flags: ConnectionFlags) -> Access | None:
 def _fetch_detail(leader: LeaderClient, key: str, limit: int) -> dict[str, Any]:
     leader.locate()
     waiters, pages = fetch_pages(leader, key_path(key), "waiters", limit)
+    permits = objects(pages[0].get("permits"))
+    if not 0 < limit <= len(permits) and more_permits(parse(LockDetail, pages[0])):
+        # A key's route has one page of holders, but the list of locks has a row for each.
+        rows, _ = fetch_pages(leader, "/v1/locks", "locks", limit, prefix=key, order="key")
+        permits = [row for row in rows if row.get("key") == key]
     return {
         "key": key,
         "lock": pages[-1].get("lock"),
-        "permits": objects(pages[0].get("permits")),
+        "permits": permits,
         "waiters": waiters,
         "waiting": pages[-1].get("waiting") or 0,
         "blocked_by": pages[-1].get("blocked_by"),

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from ticketing.node.admin.recorder import Entry
 from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.reports.models import NOT_RECORDED
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.format1.old_file import OldFile
 
@@ -93,7 +94,7 @@ class Conversion:
             from_ms = max(previous.from_ms, database.recorded_period()[0])
             kept_ms = old.since_ms or previous.to_ms
             if from_ms < kept_ms and from_ms <= previous.to_ms:
-                database.add_gap(from_ms, min(previous.to_ms, kept_ms), "not_recorded")
+                database.add_gap(from_ms, min(previous.to_ms, kept_ms), NOT_RECORDED)
         for page in old.events():
             self._add_events(page)
         self._continue_period()
@@ -124,7 +125,7 @@ class Conversion:
         if old.reached_ms <= reached_ms:
             return
         if 0 < reached_ms < old.since_ms:  # The old file began after the new one ended.
-            database.add_gap(reached_ms, old.since_ms, "not_recorded")
+            database.add_gap(reached_ms, old.since_ms, NOT_RECORDED)
         gaps = [
             (max(from_ms, reached_ms), to_ms, why) for from_ms, to_ms, why in old.gaps() if to_ms > reached_ms
         ]
@@ -144,7 +145,7 @@ def forget_old_file(database: HistoryDatabase) -> None:
     if progress := _stored_progress(database):
         with database.db as db:
             if progress.below and progress.to_ms:
-                database.add_gap(progress.from_ms, progress.to_ms, "not_recorded")
+                database.add_gap(progress.from_ms, progress.to_ms, NOT_RECORDED)
             db.execute("DELETE FROM conversion")
 
 

@@ -79,6 +79,8 @@ class OldFile:
         """Yield pages of the rows of `events`, oldest first."""
         source, after = f"events WHERE id > :after ORDER BY id LIMIT {EVENTS_READ}", 0
         while self._has_events and (page := self._rows(["id", "time_ms", "event"], source, after=after)):
+            if page[-1][0] <= after:
+                raise OldFileDamagedError("the events are out of order")
             yield page
             after = page[-1][0]
 
@@ -89,6 +91,8 @@ class OldFile:
             checked = list(map(GrantRow._make, msgspec.convert(rows, list[_Row], strict=False)))
         if any(row.outcome not in OUTCOMES for row in checked):
             raise OldFileDamagedError("a grant has an unknown outcome")
+        if any(row.token >= token for row in checked):
+            raise OldFileDamagedError("the grants are out of order")
         return [_entry(list(parts)) for _, parts in groupby(checked, attrgetter("token"))]
 
     def oldest_ms(self) -> int:
