@@ -77,7 +77,13 @@ class Namespace:
     def start_pod(self, settings=None, **values):
         """Apply the values in a new pod, and return its cluster directory."""
         defaults = dict.fromkeys(("own_certificate", "own_credentials", "gateway", "monitoring"), False)
-        defaults |= {"name": "locks", "namespace": "shop", "cluster_domain": "local", "gateway_hosts": []}
+        defaults |= {
+            "name": "locks",
+            "namespace": "shop",
+            "cluster_domain": "local",
+            "gateway_hosts": [],
+            "helm_name": "locks",
+        }
         release = Release(
             settings=Settings(settings or {}, json.dumps(settings)), **defaults | {"nodes": 3} | values
         )

@@ -11,7 +11,7 @@ from ticketing.deploy.kubernetes.release import Release, ReleaseState, Settings
 from ticketing.operate.kubernetes import pre_stop
 from ticketing.operate.kubernetes.admin_plan import Memory, Observation, SizeStep, decide, decide_size
 
-RELEASE = Release("locks", "shop", "cluster.local", 3, Settings(), False, False, False, [], False)
+RELEASE = Release("locks", "shop", "cluster.local", 3, Settings(), False, False, False, [], False, "locks")
 MEMBER = {"domain": "1.a", "role": "leader", "serving": True}
 DOWN = {"running": False, "ready": False}
 

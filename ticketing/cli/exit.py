@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 
+from ticketing.advice import render
 from ticketing.cli.arguments import Invocation
 from ticketing.console import output
 from ticketing.console.errors import CommandFailed, ExitCode, as_failure, report_error, say
+from ticketing.inputs.problems import without_secrets
 
 
 def run_command(command: Callable[[Invocation], int], invocation: Invocation) -> int:
@@ -27,8 +29,8 @@ def run_command(command: Callable[[Invocation], int], invocation: Invocation) ->
             details = {
                 "code": failure.kind,
                 "exit_code": failure.code,
-                "message": str(failure),
-                "hint": failure.hint,
+                "message": without_secrets(str(failure)),
+                "hint": without_secrets(render(failure.hint)),
             }
             with contextlib.suppress(output.OutputClosed, CommandFailed):
                 output.write_json({"error": details})

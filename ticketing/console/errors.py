@@ -24,7 +24,7 @@ from ticketing.advice import (
     render,
     screen_of,
 )
-from ticketing.inputs.problems import ConfigError
+from ticketing.inputs.problems import ConfigError, without_secrets
 from ticketing.inputs.syslog import is_journal, with_priority
 
 
@@ -112,11 +112,13 @@ def say(text: Prose, level: str = "info", *, wrap: bool = True) -> None:
     """Print a message on standard error. `wrap` fits it to a terminal. A failure does not stop the command."""
     selection, _, write = audience()
     with contextlib.suppress(OSError, ValueError):
+        if not _on_terminal():
+            selection, wrap = selection.without_paths(), False
+        if (hidden := without_secrets(plain := render(text, selection))) != plain:
+            text = hidden
         if write is not None:
             write(text)
             return
-        if not _on_terminal():
-            selection, wrap = selection.without_paths(), False
         line = _fitted(text, selection) if wrap else render(text, selection)
         if level != "info" and is_journal(sys.stderr):
             line = with_priority(level, line)

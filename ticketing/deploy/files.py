@@ -6,6 +6,7 @@ import re
 from importlib import resources
 from pathlib import Path
 
+from ticketing.config.directory import gitignore
 from ticketing.config.edit import replace_file
 from ticketing.inputs.problems import config_error
 from ticketing.paths import exists
@@ -25,11 +26,12 @@ def render(template: str, **values: object) -> str:
     return re.sub(r"<<(\w+)>>", lambda match: str(values[match[1]]), text)
 
 
-def write_files(files: Files, directory: Path, *, force: bool) -> list[Path]:
+def write_files(files: Files, directory: Path, *, force: bool, outside_cluster: bool = False) -> list[Path]:
     """Write each file atomically and return the paths.
 
     Credentials are copies from the cluster directory and are always refreshed. Any other file may have been
     edited, so a difference raises `ConfigError` before anything is written, unless `force` is set.
+    `outside_cluster` says that no cluster directory's `.gitignore` covers new secrets here.
     """
     contents = {directory / name: text.encode() for name, text in files.items()}
     try:
@@ -38,6 +40,10 @@ def write_files(files: Files, directory: Path, *, force: bool) -> list[Path]:
             if not replaceable and exists(path) and path.read_bytes() != content:
                 raise config_error("exists with other content; pass --force or another --out", file=path)
         directory.mkdir(parents=True, exist_ok=True)
+        if outside_cluster:
+            gitignore.ignore(
+                directory, (name for name in SECRET_FILES if name in files and not exists(directory / name))
+            )
         for path, content in contents.items():
             replace_file(path, content)
             if path.name not in SECRET_FILES:

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.advice import Prose
+
+_GENERATED = r"(?a)(?<![\w-])(?=[\w-]*[a-z])(?=[\w-]*[A-Z])([\w-]{4})[\w-]{38}[AEIMQUYcgkosw048](?![\w-])"
+"""32 random bytes in URL-safe Base64, whose last character has only four bits."""
+
+
+def without_secrets(text: str) -> str:
+    """Shorten each word that has the form of a generated secret, which a user may type in place of a path or a key."""
+    return re.sub(_GENERATED, r"\1...(hidden)", text)
 
 
 class Problem(NamedTuple):
@@ -27,7 +36,7 @@ class Problem(NamedTuple):
         location = "" if self.file is None else str(self.file)
         if location and self.line:
             location += f":{self.line}"
-        return ": ".join(part for part in (location, self.key, self.message) if part)
+        return without_secrets(": ".join(part for part in (location, self.key, self.message) if part))
 
 
 class ConfigError(Exception):

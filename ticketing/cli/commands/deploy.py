@@ -99,7 +99,7 @@ def systemd(
             steps.append(f"scp -r {_quote(source)} {_quote(out)}/* {home}")
             steps.append(f"ssh root@{host} 'sh install.sh {source.name} && rm -r {source.name}'")
     push = [cmd.CONFIG_PUSH(dir=directory and _near(cluster.path))] if starts else []
-    return _write(files, out, [*steps, *push, *starts], force)
+    return _write(cluster, files, out, [*steps, *push, *starts], force)
 
 
 @app.command(epilog=example("ticketing deploy compose --image ticketing:local"))
@@ -109,6 +109,13 @@ def compose(
         typer.Option(
             metavar="NAME",
             help="Image built from the Dockerfile. Default: as in the last file, or ticketing:local.",
+        ),
+    ] = None,
+    project: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="The project's name; use one per cluster on a host. Default: as in the last file, or ticketing.",
         ),
     ] = None,
     directory: Directory = None,
@@ -121,23 +128,29 @@ def compose(
 
     Each node needs its own host name: create the cluster with --host node-1 --host node-2 --host node-3.
     """
-    from ticketing.deploy.compose import compose_files, last_image
+    from ticketing.deploy.compose import PROJECT_NAME, compose_files, last_image, last_project
     from ticketing.inputs.platforms import in_tools_container
 
     # The user of the `cli` service is in the project's directory, and cannot use the container's paths.
     in_project = in_tools_container() and out is None
     cluster, out = _read(context, directory, out, "compose")
     image = last_image(out) if image is None else image
-    files = compose_files(cluster, image, out)
+    project = last_project(out) if project is None else project
+    if not PROJECT_NAME.fullmatch(project):
+        raise usage_error(
+            f"--project: {project!r} is not a name that Compose accepts",
+            hint="begin with a lower-case letter or a digit, and use only those, - and _",
+        )
+    files = compose_files(cluster, image, project, out)
     _check_image(cluster, image)
     if cluster.path.stat().st_uid == 0:
         warn(
             "the containers will run as root, who owns the cluster directory; chown it and repeat with --force"
         )
     if in_project:
-        return _write(files, out, ["./rollout.sh", "docker compose run --rm cli status"], force)
+        return _write(cluster, files, out, ["./rollout.sh", "docker compose run --rm cli status"], force)
     status = f"docker compose -f {_quote(out / 'compose.yaml')} run --rm cli status"
-    return _write(files, out, [f"sh {_quote(out / 'rollout.sh')}", status], force)
+    return _write(cluster, files, out, [f"sh {_quote(out / 'rollout.sh')}", status], force)
 
 
 @app.command(epilog=example("ticketing deploy kubernetes --image registry.example/ticketing:1"))
@@ -166,7 +179,7 @@ def kubernetes(
     is_first = not exists(out / "ticketing.yaml")
     namespace = first_pod(cluster).namespace
     wait = wait_for_rollout(_near(out / "rollout.sh"), namespace, len(cluster.nodes))
-    result = _write(files, out, [kubectl("", "apply", "-f", _near(out)), wait], force)
+    result = _write(cluster, files, out, [kubectl("", "apply", "-f", _near(out)), wait], force)
     # Not among the next steps, which a script may run blindly.
     skip = Note(
         "A new cluster waits 250 s for old leases. If it has never run before, end the wait once its pods run:\n"
@@ -196,7 +209,7 @@ def monitoring(
     cluster, out = _read(context, directory, out, "monitoring")
     steps = [f"prometheus --config.file {_quote(out / 'prometheus.yml')}"]
     files = monitoring_files(cluster, job, lambda: read_only_secret(cluster.path, "prometheus"), runbook_url)
-    return _write(files, out, steps, force)
+    return _write(cluster, files, out, steps, force)
 
 
 @app.command("admin-pod", epilog=example("ticketing deploy admin-pod"))
@@ -259,12 +272,15 @@ def _check_image(cluster: DeployedCluster, image: str) -> None:
         )
 
 
-def _write(files: dict[str, str], out: Path, steps: Sequence[str | Command], force: bool) -> Result:
+def _write(
+    cluster: DeployedCluster, files: dict[str, str], out: Path, steps: Sequence[str | Command], force: bool
+) -> Result:
     from ticketing.deploy.files import write_files
 
     commands = [cmd.shell(step) if isinstance(step, str) else step for step in steps]
     lines = [command.line() for command in commands]
-    paths = write_files(files, out, force=force)
+    outside = not out.resolve().is_relative_to(cluster.path.resolve())
+    paths = write_files(files, out, force=force, outside_cluster=outside)
     return Result(
         {"files": [str(path) for path in paths], "next": lines},
         [*(f"Wrote {path}" for path in paths), "Next:", *(f"  {line}" for line in lines)],

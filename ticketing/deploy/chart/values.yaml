@@ -32,11 +32,11 @@ rolloutWaitSeconds: 600
 watchWorkerShutdown: false
 
 # Set no CPU limit, because a throttled node misses heartbeats.
-# 2 GiB hold a full table of plain locks, or 500,000 permits or readers on separate keys. If you can have more of
-# those, give each node 3 GiB, or set settings.limits.keys to 500000.
+# The memory limit holds all that the default limits admit, because nodes that run out together lose every lock.
+# Before you lower it, lower settings.limits.keys; see "Size a cluster" in the manual.
 resources:
   requests: {cpu: "1", memory: 512Mi}
-  limits: {memory: 2Gi}
+  limits: {memory: 6Gi}
 
 # Each node's volume. Kubernetes cannot change these after the install.
 storage:

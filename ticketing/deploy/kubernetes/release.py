@@ -44,8 +44,8 @@ class Release(msgspec.Struct, rename="camel"):
     gateway_hosts: list[str]
     """The names in the gateway's certificate. Empty if the user brings one."""
     monitoring: bool
-    helm_name: str = "RELEASE"
-    """The name by which Helm knows the release. Charts up to 1.6 do not pass it."""
+    helm_name: str
+    """The name by which Helm knows the release."""
 
     @classmethod
     def from_environment(cls) -> Release:

@@ -56,7 +56,20 @@ next_node() {
     return 1
 }
 
-compose ps >/dev/null # Stops here if Docker is unreachable or the file is invalid.
+# Compose finds containers by the project's name alone, so it would take another cluster's for outdated ones of ours.
+containers=$(compose ps --all --quiet) # Stops here if Docker is unreachable or the file is invalid.
+for id in $containers; do
+    home=$(docker inspect --format '{{index .Config.Labels "com.docker.compose.project.working_dir"}}' "$id")
+    if [ "$home" != "${MOVED_FROM:-}" ] && [ "$(cd -P "$home" 2>/dev/null && pwd)" != "$PWD" ]; then
+        cat >&2 <<END
+error: nothing was changed, because this project's name belongs to containers from $home.
+hint: for a second cluster, choose another name: ticketing deploy compose --project NAME --force
+hint: if it is this cluster, and its directory has moved, run: MOVED_FROM="$home" ./rollout.sh
+END
+        exit 1
+    fi
+done
+
 down=
 outdated=
 for node in $nodes; do

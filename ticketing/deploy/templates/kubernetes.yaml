@@ -114,7 +114,8 @@ spec:
           resources:
             # No CPU limit: a throttled node misses heartbeats.
             requests: {cpu: "1", memory: 512Mi}
-            limits: {memory: 2Gi}
+            # This holds all that the default limits admit. Nodes that run out together lose every lock.
+            limits: {memory: 6Gi}
       volumes:
         - name: config
           secret: {secretName: "<<service>>-nodes", defaultMode: 0440}
