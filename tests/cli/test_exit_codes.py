@@ -173,7 +173,7 @@ class _Broker:
     async def aclose(self) -> None: ...
 
 
-def _fake_broker(s, answer: object = None, *, ready: bool = True) -> None:
+def fake_broker(s, answer: object = None, *, ready: bool = True) -> None:
     s.patch.setattr("ticketing.cli.locking.connection.CONNECT_S", 0)
     s.patch.setattr(
         "ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: _Broker(answer, ready=ready)
@@ -182,7 +182,7 @@ def _fake_broker(s, answer: object = None, *, ready: bool = True) -> None:
 
 @scenario("acquire", 0)
 def _(s):
-    _fake_broker(s, _Ticket())
+    fake_broker(s, _Ticket())
     return ["k"]
 
 
@@ -198,7 +198,7 @@ def _acquire_kinds() -> None:
     for code, kind in _KINDS.items():
 
         def arrange(s, kind: str = kind):
-            _fake_broker(s, LockTimeout("details") if kind == "timeout" else TicketError(kind, "details"))
+            fake_broker(s, LockTimeout("details") if kind == "timeout" else TicketError(kind, "details"))
             s.admin.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 0})
             return ["k"]
 
@@ -210,25 +210,25 @@ _acquire_kinds()
 
 @scenario("acquire", 7)
 def _(s):
-    _fake_broker(s, ready=False)
+    fake_broker(s, ready=False)
     return ["k", "--wait", "0"]
 
 
 @scenario("run", 4)
 def _(s):
-    _fake_broker(s, TicketError("unsupported", "details"))
+    fake_broker(s, TicketError("unsupported", "details"))
     return ["a", "b", "--", "true"]
 
 
 @scenario("release", 0)
 def _(s):
-    _fake_broker(s, True)
+    fake_broker(s, True)
     return ["k", TOKEN]
 
 
 @scenario("release", 1)
 def _(s):
-    _fake_broker(s, TicketError("closed", "details"))
+    fake_broker(s, TicketError("closed", "details"))
     return ["k", TOKEN]
 
 
@@ -239,19 +239,19 @@ def _(s):
 
 @scenario("release", 7)
 def _(s):
-    _fake_broker(s, ready=False)
+    fake_broker(s, ready=False)
     return ["k", TOKEN]
 
 
 @scenario("release", 8)
 def _(s):
-    _fake_broker(s, TicketError("auth", "the token is refused"))
+    fake_broker(s, TicketError("auth", "the token is refused"))
     return ["k", TOKEN]
 
 
 @scenario("release", 10)
 def _(s):
-    _fake_broker(s, False)
+    fake_broker(s, False)
     return ["k", TOKEN]
 
 
@@ -343,13 +343,13 @@ def _(s):
 
 @scenario("bench", 7)
 def _(s):
-    _fake_broker(s, ready=False)
+    fake_broker(s, ready=False)
     return []
 
 
 @scenario("bench", 8)
 def _(s):
-    _fake_broker(s, TicketError("auth", "the token is refused"))
+    fake_broker(s, TicketError("auth", "the token is refused"))
     return []
 
 

@@ -17,7 +17,7 @@ from ticketing.cli.commands.locks.options import Sort, parse_order
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.cli.watch import interval
 from ticketing.cli.watchdog import watchdog
-from ticketing.console.errors import ExitCode, audience, usage_error, whole_number
+from ticketing.console.errors import CommandFailed, ExitCode, audience, usage_error, whole_number
 from ticketing.console.output import is_terminal
 from ticketing.console.result import Lines, Note, Result
 from ticketing.operate.process_control import caught_signals
@@ -45,7 +45,7 @@ def top(
     """Watch nodes, locks and queues live.
 
     Press ? for help and q to quit. The dashboard is read-only without --admin. With --once or -o json it needs no
-    terminal, and exits with 7 if no leader is serving.
+    terminal, and exits with 7 if no leader is serving, or with 9 if it cannot list the locks.
     """
     order, interval_s = parse_order(sort), interval(every, 0.001, math.inf)
     limit = whole_number(rows, "--rows", 1, PAGE_MAX)
@@ -107,11 +107,21 @@ def _one_frame(access: AdminAccess, query: Query, *, ascii_only: bool) -> Result
     if not snapshot.cluster.health.grants:
         code = ExitCode.REFUSED if snapshot.cluster.refused else ExitCode.UNREACHABLE
 
+    failure = None
+    if code == ExitCode.DONE and snapshot.locks.error:
+        message = f"the frame lacks the locks: {snapshot.locks.error}"
+        failure = CommandFailed(message, ExitCode.UNHEALTHY, hint="run this command again")
+
     def text() -> Lines:
         yield "\n".join(frame(state, snapshot, max(80, shutil.get_terminal_size((120, 24)).columns)))
         for finding in snapshot.cluster.notices:  # On standard error, so that the tables keep their lines.
             yield Note(NOTE + finding.message)
 
     return Result(
-        to_json(state, snapshot), text(), code, page=top_page(state, snapshot), ascii_only=ascii_only
+        to_json(state, snapshot),
+        text(),
+        code,
+        failure=failure,
+        page=top_page(state, snapshot),
+        ascii_only=ascii_only,
     )

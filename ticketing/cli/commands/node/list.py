@@ -23,7 +23,7 @@ from ticketing.cli.options import (
 )
 from ticketing.cli.watch import interval, repeat
 from ticketing.console.cells import failures_left, seconds, text
-from ticketing.console.errors import ExitCode, warn
+from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.console.numbers import duration
 from ticketing.console.page.blocks import (
     WIDE,
@@ -46,7 +46,7 @@ def list_nodes(
 ) -> Result:
     """List the nodes and any replacement or resize in progress.
 
-    Exits with 7 if no leader is serving.
+    Exits with 7 if no leader is serving, and with 9 if the leader does not list the members.
     """
     access, interval_s = context.access, interval(every)
 
@@ -60,12 +60,15 @@ def _fetch(access: AdminAccess, *, wide: bool) -> Result:
     """Combine the leader's member list with each node's own status."""
     replies = require_any(fetch_statuses(access))
     health = cluster_health(replies)
-    body = {}
+    body, failure = {}, None
     if health.served:
         try:
             body = LeaderClient(access).get("/v1/members", within_s=3.0)
         except AdminError as error:
-            warn("cannot get the member list from the leader: " + prose_of(error))
+            message = "the list lacks the members and their changes, because the leader failed: "
+            failure = CommandFailed(
+                message + prose_of(error), ExitCode.UNHEALTHY, hint="run this command again"
+            )
     members = parse(Members, body)
     listing = {
         "served": health.served,
@@ -83,6 +86,7 @@ def _fetch(access: AdminAccess, *, wide: bool) -> Result:
         msgspec.to_builtins(listing),
         _show(listing, health),
         code,
+        failure=failure,
         page=_page(listing, health, replies),
         wide=wide,
     )
