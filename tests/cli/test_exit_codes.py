@@ -8,8 +8,8 @@ from typing import Any, NoReturn
 
 from tests.cli.nodes.restarting import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
-from tests.support.fake_admin import error, lock
-from ticketing.client import KeyState, LockTimeout, TicketError
+from tests.support.fake_admin import error
+from ticketing.client import Holder, KeyState, LockTimeout, TicketError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.operate.local.bench_load import Samples, report
@@ -198,8 +198,10 @@ def _acquire_kinds() -> None:
     for code, kind in _KINDS.items():
 
         def arrange(s, kind: str = kind):
-            fake_broker(s, LockTimeout("details") if kind == "timeout" else TicketError(kind, "details"))
-            s.admin.on("GET", "/v1/locks/k", {"lock": lock("k"), "waiters": [], "waiting": 0})
+            held = LockTimeout("details")
+            holder = Holder(7, "job", "", 1, 29, 30, ("k",), shared=False, limit=None, slot=None)
+            held.state = KeyState("k", (holder,), 1, 0, None, 1)
+            fake_broker(s, held if kind == "timeout" else TicketError(kind, "details"))
             return ["k"]
 
         scenario("acquire", code)(arrange)
