@@ -197,6 +197,7 @@ def replica(django_view, monkeypatch):
     )
     monkeypatch.setattr(db.router, "routers", [router])
     monkeypatch.setitem(db.connections.settings, "replica", {})
+    return router
 
 
 def test_django(search, postgresql, django_view, replica):
@@ -207,9 +208,14 @@ def test_the_django_shop(search, postgresql, django_view, replica):
     search(postgresql, django_view(sample(DJANGO_SHOP)), one_seat(postgresql, ORDERS))
 
 
-def test_a_django_block_that_reads_the_replica_is_refused(search, postgresql, django_view, replica):
+def test_a_read_of_the_replica_is_refused_until_the_router_follows_the_guide(
+    search, postgresql, django_view, replica
+):
+    view = django_view(changed(sample(DJANGO_SHOP), "using=connection.alias", ""))
     with pytest.raises(NoTransactionError, match="'replica'"):
-        search(postgresql, django_view(changed(sample(DJANGO_SHOP), "using=connection.alias", "")), None)
+        search(postgresql, view, one_seat(postgresql, ORDERS))
+    replica.db_for_read = lambda *_, **__: "default" if db.connection.in_atomic_block else "replica"
+    search(postgresql, view, one_seat(postgresql, ORDERS))
 
 
 def test_the_mutex_view_of_1_6_loses_an_update(search, postgresql, django_view):
