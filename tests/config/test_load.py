@@ -240,7 +240,7 @@ def test_unreadable_files_are_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="is a directory"):
         load_node(tmp_path / "node.toml" / "..")
     (tmp_path / "latin.toml").write_bytes(b"[node]\nplace = '\xe9'\n")
-    with pytest.raises(ConfigError, match=r"latin\.toml:2: is not UTF-8"):
+    with pytest.raises(ConfigError, match=r"latin\.toml: is not UTF-8"):
         load_node(tmp_path / "latin.toml")
     big = tmp_path / "big.toml"
     big.touch()

@@ -12,6 +12,7 @@ OVERSIZED = {
     "inline tables": "a = " + "{a=" * 50_000,
     "dotted key": "a." * 20_000 + "a = 1",
     "quoted dotted key": '"=".' * 20_000 + "a = 1",
+    "dotted key in an inline table": "a = {" + "a." * 20_000 + "a = 1}",
     "table header": "[" + "a." * 20_000 + "a]",
     "after a multi-line string": 'a = ["""x"""", ' + "[" * 50_000,
     "integer": "addrs = " + "9" * 50_000,
@@ -52,25 +53,36 @@ def test_command_exits_2_under_a_memory_limit(tmp_path, kind):
     assert str(path) in result.stderr
 
 
-@pytest.mark.parametrize("character", ["\u00a0", "\u200b", "\u3000", "\u201c", "\ufeff"])
-def test_stray_character_is_named_with_its_line(tmp_path, character):
+@pytest.mark.parametrize("character", ["\u00a0", "\u200b", "\u3000", "\u201c", "\ufeff", "`"])
+def test_stray_character_is_located(tmp_path, character):
     path = tmp_path / "client.toml"
     path.write_text(f'addrs = ["a"]\ntoken ={character}"x"\n')
-    with pytest.raises(ConfigError, match=f"{ord(character):04X}") as error:
+    with pytest.raises(ConfigError, match="line 2, column 8") as error:
         read_toml(path)
     assert error.value.problems[0].line == 2
 
 
 @pytest.mark.parametrize("quote", ['"', "'", '"' * 3, "'" * 3])
 def test_strings_and_comments_do_not_count_as_nesting(tmp_path, quote):
-    value = "[{.\u00a0#" * 50
+    value = "[{.\u00a0#" * 500
     path = tmp_path / "client.toml"
     path.write_text(f"\ufefftoken = {quote}{value}{quote} # {value}\r\n")
     assert read_toml(path).data == {"token": value}
 
 
-def test_markdown_fence_is_named(tmp_path):
+@pytest.mark.parametrize(
+    "kind", ["arrays", "inline tables", "dotted key", "quoted dotted key", "table header"]
+)
+def test_deep_nesting_is_named(tmp_path, kind):
     path = tmp_path / "client.toml"
-    path.write_text('```toml\naddrs = ["a"]\n```\n')
-    with pytest.raises(ConfigError, match="backticks"):
+    path.write_text(OVERSIZED[kind])
+    with pytest.raises(ConfigError, match="is nested too deeply"):
+        read_toml(path)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "cp1252"])
+def test_another_encoding_is_refused_with_the_remedy(tmp_path, encoding):
+    path = tmp_path / "client.toml"
+    path.write_text('token = "caf\u00e9"\n', encoding)
+    with pytest.raises(ConfigError, match="is not UTF-8 text; save it as UTF-8"):
         read_toml(path)

@@ -30,7 +30,6 @@ from ticketing.config.replacement import read_command
 from ticketing.console.errors import CommandFailed
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.files import _check_syntax
 from ticketing.inputs.layout import OPERATIONS_FILE
 from ticketing.inputs.lines import find_lines
 from ticketing.node.errors import CannotError
@@ -411,7 +410,6 @@ def _imported_by_name():
 
 # The commands read the same few files thousands of times.
 _CACHED = {
-    "inputs.files._check_syntax": functools.cache(_check_syntax),
     "inputs.reader.find_lines": functools.cache(find_lines),
     "server.admin.messages.asyncio": SimpleNamespace(timeout=_no_timeout),
     "config.check.check_certificate": _cached(
