@@ -225,7 +225,8 @@ def test_request_leaves_a_silent_leader(threaded, pool, monkeypatch, opcode, sti
         broker = stack.enter_context(TicketBroker([threaded.address, successor.address]))
         session, shared = lent(threaded, broker), broker._runtime.shared
         threaded.wait_until(lambda: len(shared.pool.sessions) == 2)
-        monkeypatch.setattr("ticketing.client.net.session.ATTEMPT_NS", 60 * 10**9)
+        for module in ("session", "outbox"):
+            monkeypatch.setattr(f"ticketing.client.net.{module}.ATTEMPT_NS", 60 * 10**9)
         monkeypatch.setattr("ticketing.client.net.session.SUPERSEDED_NS", 60 * 10**9)
         seen = intercept(threaded, opcode)
         call = pool.submit(pair, broker)

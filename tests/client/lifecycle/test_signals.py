@@ -255,8 +255,9 @@ async def test_interrupted_write_still_sends_every_release(new_server, new_broke
         tickets = [await broker.lock(f"{point}/{each}").acquire() for each in range(count)]
         session, interrupter = dispatcher_of(broker).pool.leader_session, Interrupter(point, error())
         # The test runs the batch's flush itself, because a second one from the loop would hide a loss.
-        session._alone, session._flush_due = count == 1, count > 1
-        with mock.patch.object(session, "_write", partial(interrupter.run, session._write)), suppress(error):
+        outbox = session._outbox
+        outbox.alone, outbox._flush_due = count == 1, count > 1
+        with mock.patch.object(outbox, "_write", partial(interrupter.run, outbox._write)), suppress(error):
             for ticket in tickets:
                 ticket.close()
             session.flush()

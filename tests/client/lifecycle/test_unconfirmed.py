@@ -83,7 +83,8 @@ def test_loop_finishes_a_release_that_no_later_call_reads(threaded, broker, monk
     seen = intercept(threaded, frames.RELEASE, actions[fault])
     with broker.lock("key", confirm_release=False):
         monkeypatch.setattr(direct, "PATIENCE_MS", 10)
-        monkeypatch.setattr("ticketing.client.net.session.ATTEMPT_NS", 50_000_000)
+        for module in ("session", "outbox"):
+            monkeypatch.setattr(f"ticketing.client.net.{module}.ATTEMPT_NS", 50_000_000)
     assert broker.settled_sync(10)
     assert (seen[0].session, threaded.locks.holder(b"key")) == (session, None)
 

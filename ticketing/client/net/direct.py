@@ -34,10 +34,11 @@ from contextvars import Context
 from functools import partial
 from struct import Struct
 
+from ticketing.client.net.acquire_frames import GRANTS, encode_acquire, read_grant
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import FINISHED, SENT, UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
-from ticketing.client.net.session import GRANTS, Session
+from ticketing.client.net.session import Session
 from ticketing.client.net.socket_transport import SocketTransport
 from ticketing.client.net.timer import DeadlineTimer
 from ticketing.client.system.futures import post
@@ -128,7 +129,7 @@ class DirectConnection:
         session = self.session
         while (random := next(self._owner_ids, None)) is None:
             self._owner_ids = _random_owner_ids()
-        data = self._exchange(request, session.encode_acquire(request, random[0], request.started_ns))
+        data = self._exchange(request, encode_acquire(session, request, random[0], request.started_ns))
         # Only exactly one grant for this request is read here, so the loop's decoder sees all other input.
         decoder = ReplyDecoder()
         replies = decoder.feed(data)
@@ -138,7 +139,7 @@ class DirectConnection:
                 opcode in GRANTS
                 and owner == request.owner
                 and key == request.key
-                and session.read_grant(request, opcode, token, waited, self._dispatcher.clock()) is None
+                and read_grant(session, request, opcode, token, waited, self._dispatcher.clock()) is None
                 and self._pop_request()
             ):
                 request.outcome, request.state = opcode, FINISHED

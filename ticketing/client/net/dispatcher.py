@@ -28,7 +28,8 @@ from ticketing.client.net.requests import (
 )
 from ticketing.client.net.retries import RETRY_NS, RetryQueue, all_answered, expired_by_ns
 from ticketing.client.net.search import SEARCH_NS
-from ticketing.client.net.session import FLUSH_S, RESPONSE_NS, Session, SessionListener
+from ticketing.client.net.session import FLUSH_S, Session, SessionListener
+from ticketing.client.net.timeouts import RESPONSE_NS
 from ticketing.client.net.timer import SCAN_NS, DeadlineTimer
 from ticketing.client.options.settings import Settings
 from ticketing.client.system.futures import running_loop

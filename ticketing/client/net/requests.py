@@ -57,9 +57,12 @@ class Carrier(Protocol):
 
     node: str
     domain: str | None
-    paused: bool
     health: Health
     round_trip_ns: int
+
+    @property
+    def paused(self) -> bool:
+        """Whether the write buffer is full."""
 
     @property
     def handed_over(self) -> bool:

@@ -77,8 +77,8 @@ MUTANTS = (
     ),
     _mutant(
         "library-stall-is-the-round-trip",
-        "ticketing/client/net/session.py",
-        "min(responded_ns - self.dialled_ns, now - responded_ns, STEP_NS)",
+        "ticketing/client/net/greeting.py",
+        "min(responded_ns - dialled_ns, now - responded_ns, STEP_NS)",
         "min(now - responded_ns, STEP_NS)",
         "a stall in the handshake counts as the round trip, and lengthens every grace period",
         "a wait ends on time",
