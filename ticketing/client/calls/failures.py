@@ -36,7 +36,6 @@ from ticketing.client.net.requests import (
     UNANSWERED,
     WAIT_OVER,
     Acquire,
-    Claim,
 )
 from ticketing.protocol.fields import SHARED, escaped
 from ticketing.protocol.frames import (
@@ -104,7 +103,7 @@ def refusal_error(dispatcher: Dispatcher) -> TicketError:
 
 
 def _conflict(key: str, limit: int, in_use: int | None) -> LockConflict:
-    """`in_use` is 0 for a lock, and None if the node is too old to say."""
+    """`in_use` is 0 for a lock, and None if the reply does not say."""
     advice = "match that or use another name"
     if limit in (0, SHARED):
         usage = f"a semaphore with limit {in_use}" if in_use else "a semaphore"
@@ -116,14 +115,6 @@ def _conflict(key: str, limit: int, in_use: int | None) -> LockConflict:
     error = LockConflict(f"cannot acquire '{key}': the name is in use as {usage}; {advice}")
     error.limit = in_use or None
     return error
-
-
-def _feature(claim: Claim | None) -> str:
-    if claim and claim.options.note:
-        return "notes"
-    if claim and claim.options.other_limits:
-        return "allow_other_limits"
-    return "shared locks" if claim and claim.limit == SHARED else "key sets and semaphores"
 
 
 def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
@@ -158,7 +149,7 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
         )
     if outcome == UNSUPPORTED:
         return Unsupported(
-            f"cannot acquire '{key}': a node is too old for {_feature(request.claim)}; upgrade all nodes"
+            f"cannot acquire '{key}': the leader does not support this request; upgrade all nodes"
         )
     if outcome == DENIED:
         return AccessDenied(f"cannot acquire '{key}': " + OUT_OF_SCOPE)
