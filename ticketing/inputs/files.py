@@ -33,7 +33,7 @@ def read_bytes(path: Path) -> bytes:
 
 
 def read_text(path: Path) -> str:
-    """Read a UTF-8 file and normalize its line endings. A byte order mark is kept, because a secret may begin with one."""
+    """Read a UTF-8 file and normalize its line endings. Keep a byte order mark, which may be part of a secret."""
     try:
         return with_plain_newlines(read_bytes(path).decode())
     except UnicodeDecodeError:
