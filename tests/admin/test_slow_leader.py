@@ -45,10 +45,7 @@ def test_the_advice_names_no_voter_that_is_less_fit_than_the_leader(fault, unfit
     assert advice == ([REMEDY.format(better)] if better else [])
 
 
-@pytest.mark.parametrize(
-    "load", [{"loop_busy": 0.01, "loop_busy_peak": 0.9}, pytest.param({"loop_busy": 0.9}, id="1.8")]
-)
-def test_a_leader_is_not_named_during_or_just_after_a_rush(load):
+def test_a_leader_is_not_named_during_or_just_after_a_rush():
     bodies = measured(LAYOUTS["delayed leader"][0])
-    bodies[0]["process"] |= load
+    bodies[0]["process"] |= {"loop_busy": 0.01, "loop_busy_peak": 0.9}
     assert remedies(bodies) == []

@@ -27,11 +27,12 @@ def _held_keys(fake_admin):
 
 @pytest.fixture
 def complete(capsys):
-    """Complete a line through `__complete`, which saved scripts of version 0.1.0 call."""
+    """Complete a line as the script for bash does."""
 
     def run(line):
-        with mock.patch.dict(os.environ), pytest.raises(SystemExit, match="0"):
-            main(["__complete", *line.split(" ")])
+        request = {"_TICKETING_LINE": f"ticketing {line}", "_TICKETING_WORD": line.rpartition(" ")[2]}
+        with mock.patch.dict(os.environ, request, _TICKETING_COMPLETE="complete_bash"):
+            assert main([]) == 0
         out, err = capsys.readouterr()
         assert not err
         return out.split()
@@ -71,8 +72,16 @@ def test_candidates(complete, line, expected):
     assert complete(line) == expected.split()
 
 
-def test_a_saved_script_that_quotes_nothing_gets_only_plain_keys(complete):
-    assert complete("acquire ") == list(PLAIN)
+@pytest.mark.parametrize("protocol", ["complete_bash", "complete_zsh"])
+def test_a_script_that_would_not_quote_a_key_gets_none(capsys, protocol):
+    request = {
+        "COMP_WORDS": "ticketing acquire ",
+        "COMP_CWORD": "2",
+        "_TYPER_COMPLETE_ARGS": "ticketing acquire ",
+    }
+    with mock.patch.dict(os.environ, request, _TICKETING_COMPLETE=protocol):
+        assert main([]) == 1
+    assert capsys.readouterr().out == ""
 
 
 @pytest.mark.parametrize(

@@ -79,11 +79,11 @@ def expiry(
 def node_expiry(name: str, status: NodeStatus) -> Finding | None:
     """Judge the expiry of the certificate that a node has loaded. Return None if it has no valid one."""
     process = status.process
-    if process.certificate_ends_ms is None or process.certificate_fault:
+    if not process.certificate_periods_ms or process.certificate_fault:
         return None
-    # An older node reports only the expiry, so its certificate counts as a long one.
-    chain = process.certificate_periods_ms or [(0, process.certificate_ends_ms)]
-    return expiry(name, chain, status.wall_ms, external=bool(process.external_certificate))
+    return expiry(
+        name, process.certificate_periods_ms, status.wall_ms, external=bool(process.external_certificate)
+    )
 
 
 def _process(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Finding]:

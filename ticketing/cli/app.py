@@ -15,7 +15,7 @@ from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.option_table import CONTEXT, SHARED, syntax_hint
 from ticketing.cli.options import Config, example, new_app
-from ticketing.cli.shells import COMPLETE_VARIABLE, LINE_VARIABLE, bash_replies, request_completion
+from ticketing.cli.shells import COMPLETE_VARIABLE, LINE_VARIABLE, bash_replies
 from ticketing.cli.suggestions import option_advice, suggest_option
 from ticketing.cli.typer_classes import ADVICE, declare, lazy_group
 from ticketing.cli.version import version_line
@@ -142,9 +142,6 @@ def _refuse(error: Any, invocation: Invocation) -> NoReturn:
 def run_with_typer(invocation: Invocation) -> int:
     """Parse the command line, run the command and return its exit code."""
     command, words = typer.main.get_command(app), invocation.words
-    if words[:1] == ["__complete"]:
-        # Completion scripts saved from version 0.1.0 call this. They read what typer prints for bash.
-        request_completion(words)
     if COMPLETE_VARIABLE in os.environ:
         completion_init()
         complete = functools.partial(command.main, [], "ticketing", COMPLETE_VARIABLE)
@@ -152,7 +149,9 @@ def run_with_typer(invocation: Invocation) -> int:
             if LINE_VARIABLE in os.environ:
                 write_line("\n".join(bash_replies(complete)))
                 return ExitCode.DONE
-            complete()
+            # Typer's other replies would be evaluated, or inserted without quotes.
+            if os.environ[COMPLETE_VARIABLE] == "complete_fish":
+                complete()
         return ExitCode.FAILURE
     try:
         return command.main(words, "ticketing", standalone_mode=False, obj=invocation) or ExitCode.DONE

@@ -100,10 +100,7 @@ def plan_new_nodes(
 
 
 def node_edits(source: LoadedNode, nodes: NodeList, name: str) -> dict[str, object]:
-    """Return the edits that turn `source` into the file of the node `name` in `nodes`.
-
-    A generation of 0 is left out, because older versions reject the key.
-    """
+    """Return the edits that turn `source` into the file of the node `name` in `nodes`."""
     edits: dict[str, object] = {}
     if nodes != source.settings.node.node_list:
         edits["cluster.generation"] = nodes.generation or None

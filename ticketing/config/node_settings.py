@@ -89,5 +89,5 @@ def checked_edits(files: Sequence[Path], values: Mapping[str, object]) -> Change
 
 
 def _without_empty_table(content: bytes, table: str) -> bytes:
-    """Remove a table that has neither keys nor comments, because a rollback's older version may not know it."""
+    """Remove a table that has neither keys nor comments, so that unsetting a key restores the file."""
     return re.sub(rb"(?m)^(?:\r?\n)?\[%b\]\r?\n(?=\s*(?:\[|\Z))" % table.encode(), b"", content)

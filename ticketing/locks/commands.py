@@ -61,10 +61,7 @@ class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Grants all of `keys` or none. With a `limit`, it grants one permit of the semaphore `keys[0]` instead.
-
-    An older node stops on this command, so a leader proposes it only if every member supports it.
-    """
+    """Grants all of `keys` or none. With a `limit`, it grants one permit of the semaphore `keys[0]` instead."""
 
     keys: tuple[bytes, ...]
     limit: int
@@ -75,11 +72,7 @@ class Grant(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class GrantAnyLimit(Grant, frozen=True, array_like=True, tag=6, gc=False):
-    """A `Grant` to a reader, or of a permit whose holders have other limits.
-
-    It has its own tag so that an older node stops on it. A `Grant` would have no effect there, and the tables
-    would diverge.
-    """
+    """A `Grant` to a reader, or of a permit whose holders have other limits. A plain `Grant` has no effect there."""
 
 
 class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):

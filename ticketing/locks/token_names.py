@@ -8,7 +8,7 @@ from typing import Final
 SEPARATOR: Final = "\n"
 """Precedes the token name in a holder's label. It ends an `H` frame, so no client can put it in its own name."""
 NOTE_SEPARATOR: Final = "\r"
-"""Precedes a note, which follows the client's name. An older node thus takes it for part of that name."""
+"""Precedes a note, which follows the client's name."""
 
 
 def holder_label(client_name: str, token_name: str, note: str = "") -> str:

@@ -94,7 +94,7 @@ def cluster_digest(nodes: Sequence[NodeSpec], *, delta_ms: int, first_token: int
     """Hash the settings on which nodes must agree before they bootstrap together.
 
     Timing, limits, secrets and listen addresses are excluded because they can change one node at a time.
-    Generations are excluded because older versions do not know them.
+    Generations are excluded because the nodes learn a new one at different times.
     """
     shared = [1, [[node.name, node.client, node.peer, node.admin] for node in nodes], delta_ms, first_token]
     return hashlib.sha256(json.dumps(shared, separators=(",", ":")).encode()).hexdigest()

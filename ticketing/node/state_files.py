@@ -56,7 +56,7 @@ class Epoch(msgspec.Struct, frozen=True):
     """All members, in ascending order."""
     highest_node_id: int
     incarnations: tuple[int, ...] = ()
-    """Of the same members. Versions up to 1.1 omit them."""
+    """Of the same members. The files of 1.1 and earlier omit them."""
 
 
 class LeaseBound(msgspec.Struct, frozen=True):
@@ -82,7 +82,7 @@ class LeaseBound(msgspec.Struct, frozen=True):
     exact_index: int = 0
     """The applied index whose locks an exact bound describes."""
     next_token: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """Not part of the bound: 0.1.0 has no token mark, and expects to find a limit of the fencing tokens here."""
+    """Not part of the bound. The files of 0.1.0 have no token mark, but a limit of the fencing tokens here."""
     lineage: tuple[int, ...] = ()
     """The incarnations that ran in the same directory, oldest first. The bound speaks for all of them. Since 1.2."""
     successor: Epoch | None = None

@@ -281,7 +281,7 @@ def encode_conflict_limit(owner: int, limit: int, key: bytes) -> bytes:
 
 
 def encode_unsupported(owner: int, key: bytes) -> bytes:
-    """Encode `U`, for W only: some member is too old for this request."""
+    """Encode `U`, for W only: the node does not support this request."""
     return _pack_id(UNSUPPORTED, owner) + key + b"\n"
 
 

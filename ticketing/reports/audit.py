@@ -1,7 +1,7 @@
 """The actions that a node's audit lines report, and their sentences, which the text log and `events` share.
 
-An audit line's `event` and `facts` stay as released, because scripts and older commands read them. Some of those ids
-are sentences. Our own code therefore decides by the `AuditAction` beside them, and never by the id.
+An audit line's `event` and `facts` stay as released, because scripts read them. Some of those ids are sentences. Our
+own code therefore decides by the `AuditAction` beside them, and never by the id.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ def host_identity(root: Path = _ROOT) -> str:
 def hardware_identity() -> str:
     """Return a value that identifies a Mac under any name, or "". A Mac's name changes with its network.
 
-    It is separate from `host_identity`, which older versions compare with their own.
+    It is separate from `host_identity`, which stored files already contain.
     """
     return "" if os.environ.get(HOST_ID, "").strip() else _hashed(macos.hardware_id())
 

@@ -77,7 +77,7 @@ def is_intact(folder: Path, seal: Seal | None, seal_changed_ns: int, *, new_reco
     status = folder.stat()
     if status.st_ctime_ns == status.st_mtime_ns or now.parent_modified_ns == seal.parent_modified_ns:
         return True
-    # So does `chown` together with an edit of node.toml, and then the claim decides. Older versions write no claim,
+    # So does `chown` together with an edit of node.toml, and then the claim decides. Older files have no claim,
     # so an evident rename stays doubtful: it sets both times at once, and leaves the files inside alone.
     at_once = abs(status.st_ctime_ns - now.parent_modified_ns) <= _RENAME_NS
     return is_claimed(folder) and not (at_once and changed_ns(folder) == seal_changed_ns)

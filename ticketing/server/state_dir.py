@@ -120,7 +120,7 @@ class _RecordWriter(msgspec.Struct):
 class _Floor(msgspec.Struct):
     first_token: _FirstToken
     formed: _FirstToken | None = None
-    """Older versions omit it, and then every recorded domain counts as formed."""
+    """Older files omit it, and then every recorded domain counts as formed."""
     mark: _FirstToken = 0
 
 
@@ -237,9 +237,7 @@ class _Leases(msgspec.Struct):
 
 
 _FROM_EXIT = " from exit"
-"""Follows the record's identity in a running bound. The second build of 0.1.0 would count that bound from its write,
-so it must not recognize the record.
-"""
+"""Follows the record's identity in a running bound, which counts from the process's exit and not from its write."""
 
 
 class LeaseFile:

@@ -119,16 +119,6 @@ def test_a_restart_keeps_the_format_unless_the_setting_changed(tmp_path, record,
     assert format_after_restart(tmp_path, configured) == expected
 
 
-@pytest.mark.parametrize(("record", "used"), [("", "text"), ("", "json"), ("text auto", "json")])
-def test_an_older_node_keeps_the_format_of_its_emptied_log(tmp_path, record, used):
-    (tmp_path / FORMAT_FILE).write_text(record)
-    (tmp_path / LOG).touch()
-    words = ["sh", "-c", "echo; read -r line", "sh", "--log-format", "text", "--log-format", used]
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
-        node.stdout.readline()
-        assert format_after_restart(tmp_path, "auto", node.pid) == used
-
-
 @pytest.mark.process
 def test_only_commands_whose_file_has_the_new_token_outlive_a_rotation(cluster, operator, tmp_path):
     def start(name, *words):

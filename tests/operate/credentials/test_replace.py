@@ -214,16 +214,15 @@ def test_old_installation_keeps_a_lower_generation(make_hosts, mode):
     assert hosts.leader.nodes.retires("node-2", 0, 0)
 
 
-@pytest.mark.parametrize(("undo", "old_leader"), [(False, False), (True, False), (True, True)])
-def test_second_host_outranks_the_first(make_hosts, undo, old_leader):
+@pytest.mark.parametrize("undo", [False, True])
+def test_second_host_outranks_the_first(make_hosts, undo):
     hosts = make_hosts("ssh")
-    hosts.old_leader = old_leader
     hosts.run(f"{REPLACE} --host d.example --no-wait")
     hosts.ssh_down.add("typo.example")
     hosts.refuses(f"{REPLACE} --host typo.example", 1)
     if undo:
         hosts.run(f"{REPLACE} --undo")
-        assert hosts.leader.nodes.retires("node-2", 1, 0) != old_leader
+        assert hosts.leader.nodes.retires("node-2", 1, 0)
     hosts.run(f"{REPLACE} --host e.example")
     b, d, e = (own_generation(hosts.remote / f"{host}.example/node-2") for host in "bde")
     assert b < d < e == hosts.leader.nodes.find("node-2").generation
@@ -241,14 +240,6 @@ def test_push_spares_the_host_of_a_replacement_at_the_same_address(pushed):
     pushed.run(f"{REPLACE} --no-wait")
     pushed.run("config push")
     assert own_generation(pushed.remote / "b.example/node-2") > 0
-
-
-def test_files_stay_readable_for_an_older_version(make_hosts):
-    hosts = make_hosts("ssh")
-    hosts.old_version.add("node-3")
-    hosts.run(f"{REPLACE} --host d.example")
-    assert "d.example" in (hosts.directories["node-3"] / "node.toml").read_text()
-    assert not any(b"generation =" in content for content in hosts.files().values())
 
 
 def test_outdated_copy_of_the_directory_adopts_the_newer_list(pushed):

@@ -98,8 +98,8 @@ def is_domain(event: StreamEvent) -> bool:
 
 
 def is_stall(event: StreamEvent) -> bool:
-    """Return whether a node's event loop stalled for long. Nodes up to 1.3 do not say for how long."""
-    return event.what == "loop" and not 0 < event.longest_ms < STALL_MS
+    """Return whether a node's event loop stalled for long."""
+    return event.what == "loop" and event.longest_ms >= STALL_MS
 
 
 def lacks_majority(event: StreamEvent) -> bool:

@@ -27,7 +27,7 @@ COUNTERS = (
     "cancelled_owner",
     "not_held",
     "conflict",  # the name is in use with another limit
-    "unsupported",  # a member is too old for the request
+    "unsupported",  # the request has an unknown option
     "inspected",
     "busy_inspections",
     "busy_range",

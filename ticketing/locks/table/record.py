@@ -136,7 +136,7 @@ class Ended:
         """When this node received the end, by its elapsed clock."""
         self.next_token = next_token
         self.wall_ms = wall_ms
-        """The leader's Unix time in milliseconds. Leaders up to 0.2.0 give 0 for a release."""
+        """The leader's Unix time in milliseconds."""
         self.expired = expired
         self.by = by
         """The `holder_label` of another client that released the grant, or ""."""

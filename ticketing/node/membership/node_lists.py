@@ -268,7 +268,7 @@ class NodeLists:
         return self._settled.retires(facts.place, facts.generation, facts.list_generation, facts.address)
 
     def refused(self, facts: LinkIdentity, remote: str, now_ns: int) -> None:
-        """Count an attempt of a retired installation. Older versions do not state their address."""
+        """Count an attempt of a retired installation."""
         if facts.incarnation in self._dismissed:
             return
         key = (facts.place, facts.generation)

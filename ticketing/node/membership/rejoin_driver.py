@@ -66,10 +66,7 @@ class RejoinDriver:
         return None
 
     def _is_still_voter(self, response: JoinResponse | JoinAccepted) -> bool:
-        """Return whether the domain that this process left still counts its votes, which it has forgotten.
-
-        Leaders of older versions accept it again under its old node id.
-        """
+        """Return whether the domain that this process left still counts its votes, which it has forgotten."""
         if isinstance(response, JoinAccepted):
             return response.domain_id == self._left_domain
         return response.verdict is JoinVerdict.DENIED

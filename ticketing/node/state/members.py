@@ -61,7 +61,7 @@ class MembersChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ListChange(MembersChange, frozen=True):
-    """A change that also makes a new node list. Older versions read only the inherited fields."""
+    """A change that also makes a new node list."""
 
     nodes: NodeList | None = None
 

@@ -184,7 +184,7 @@ def _write_values(release: Release, cluster: ClusterDirectory) -> None:
 def _edits(release: Release, root: Path) -> dict[str, object]:
     removed = dict.fromkeys(_by_key(applied_settings(root)))
     edits = removed | read_state(root).defaults | _by_key(release.settings)
-    # An older version refuses a table that it does not know, even an empty one, which would block a rollback.
+    # A node refuses a table that it does not know, even an empty one, which could block a rollback.
     tables = tomllib.loads(edited(ClusterDirectory(root).nodes()[0].file, edits).decode())
     return edits | {name: None for name, table in tables.items() if table == {}}
 

@@ -7,10 +7,8 @@ import io
 import os
 import sys
 import time
-from itertools import pairwise
 from pathlib import Path
 
-from ticketing import macos
 from ticketing.config.ownership import give_to_owner
 
 LOG = "node.log"
@@ -54,25 +52,13 @@ def adopt_log(folder: Path, used_format: str, configured_format: str) -> None:
                 file.write(f"{'text' if used_format == 'text' else 'json'} {configured_format}\n")
 
 
-def format_after_restart(folder: Path, configured: str, pid: int | None = None) -> str:
+def format_after_restart(folder: Path, configured: str) -> str:
     """Return the format that the node has been writing, unless `log.format` has since been set to one."""
-    # Nodes up to 1.5 record nothing, so the record is missing after an upgrade and may be stale after a rollback.
-    if configured == "auto" and pid and (option := _format_option(pid)) in ("text", "json"):
-        return option
     match last_lines(folder / FORMAT_FILE).split():
         case ["text" | "json" as used, before]:
             return used if configured in ("auto", before) else configured
     begins_with_date = last_lines(folder / LOG, count=1)[:1].isdigit()
     return "text" if configured == "auto" and begins_with_date else configured
-
-
-def _format_option(pid: int) -> str:
-    """Return the last `--log-format` of a running process, or ""."""
-    try:
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except OSError:
-        words = macos.arguments(pid)
-    return os.fsdecode(dict(pairwise(words)).get(b"--log-format", b""))
 
 
 def last_lines(log: Path, count: int = 5, start: int = 0) -> str:

@@ -42,7 +42,7 @@ def revoke(lock: Lock, glyphs: Glyphs) -> Command:
 
 def transfer(node: str | None, glyphs: Glyphs) -> Command:
     """Transfer leadership to `node`, or to the best candidate."""
-    question = f"Transfer leadership to {glyphs.safe(node or 'the best candidate')}?\nOlder clients must queue again."
+    question = f"Transfer leadership to {glyphs.safe(node or 'the best candidate')}?"
     return Command(question, "/v1/transfer", {"to": node}, "leadership transfer started")
 
 

@@ -79,7 +79,7 @@ def replace(
     goal = ReplaceGoal(name, directory, hosts=hosts, reason=reason, undo=undo, form=form, wait=wait)
     cluster = ClusterDirectory(root)
     if not undo and not cluster.all_nodes():
-        # Released versions report an unreachable cluster or a wrong token before the missing directories.
+        # An unreachable cluster or a wrong token has its own exit code, so report it before the missing directories.
         require_any(fetch_statuses(access))
     name_cluster(access, root)
     driver = Driver(access, cluster, goal, here=start, yes=yes, emit=context.emit)
