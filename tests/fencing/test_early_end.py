@@ -59,6 +59,18 @@ def test_only_a_failure_after_a_commit_gets_a_note(till, broker):
     till.run(scenario)
 
 
+@on(("postgresql", "psycopg"), ("postgresql", "psycopg2"), ("postgresql", "asyncpg"))
+def test_a_commit_that_has_got_past_the_guard_is_reported(till, broker):
+    async def scenario():
+        with pytest.raises(NoTransactionError, match=STORED):
+            async with till.fenced(broker.lock("seat")):
+                await till.sell(1)
+                await till.execute("CLOSE ALL; COMMIT")
+        assert till.sold() == [1]
+
+    till.run(scenario)
+
+
 @on(("sqlite", "sqlite3"))
 def test_a_token_that_was_stored_before_proves_no_commit(till):
     async def scenario():

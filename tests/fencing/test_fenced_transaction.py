@@ -154,7 +154,7 @@ def test_without_the_guard_there_is_no_cursor_and_a_commit_is_reported_afterward
     async def scenario():
         async with till.fenced(FakeTicket(shared=shared), commit_guard=False):
             await till.execute("INSERT INTO sold SELECT count(*) FROM pg_cursors WHERE is_holdable")
-        with pytest.raises(NoTransactionError, match="may be stored"):
+        with pytest.raises(NoTransactionError, match="up to then are stored"):
             async with till.fenced(FakeTicket(shared=shared), commit_guard=False):
                 await till.sell(1)
                 till.connection.commit() if "psycopg2" in till.driver else await till.execute("COMMIT")

@@ -148,13 +148,9 @@ class _Handle:
         self._loan.call(setattr, self._target, name, value)
 
     def __getattr__(self, name: str) -> Any:
-        target, declared = self._target, getattr(self._target.__class__, name, None)
-        value = getattr(target, name)
-        if (
-            not callable(declared)
-            or isinstance(value, type)
-            or (name in _HARMLESS and hasattr(target, "fetchone"))
-        ):
+        target, value = self._target, getattr(self._target, name)
+        is_method = callable(getattr(target.__class__, name, None)) and not isinstance(value, type)
+        if not is_method or (name in _HARMLESS and hasattr(target, "fetchone")):
             return value
         if name == "cursor" and is_a(target, "psycopg2.extensions", "connection"):
             value = partial(_psycopg2_cursor, target)
