@@ -42,8 +42,6 @@ const DISPLACED_MS = 25;
 const DISPLACED_TRY_MS = 2000;
 /** A request that lasted this long was queued, so its refusal is a new leader change and no reason to back off. */
 const QUEUED_MS = 1000;
-/** If the leader's own timeout is due this soon after the deadline, it replaces the leader check. */
-const TIMEOUT_DUE_MS = 50;
 /** A cancel that is sent this close to the leader's timeout would cross it. */
 const CROSSING_MS = 5;
 const CANCEL_MS = 3000;
@@ -62,8 +60,6 @@ interface Sent {
   readonly partial: boolean;
   /** Finite once another node has been named as the leader. */
   leaveAt: number;
-  /** Set during the leader check. The request stays open meanwhile, because its grant may be on the way. */
-  stopCheck?: () => void;
 }
 
 type Phase =
@@ -190,13 +186,13 @@ class Acquisition implements AcquireCaller {
   sessionLost(reason: TicketError): void {
     const sent = this.#phase;
     if (sent.name !== "sent") return;
-    if (sent.stopCheck || this.#left) this.#fail(this.#unreachable());
+    if (this.#left) this.#fail(this.#unreachable());
     else this.#recover(sent, reason.message);
   }
 
   leaderChanged(elsewhere: boolean): void {
     const sent = this.#phase;
-    if (sent.name !== "sent" || sent.stopCheck || this.#left) return;
+    if (sent.name !== "sent" || this.#left) return;
     sent.leaveAt = elsewhere
       ? Math.min(sent.leaveAt, now() + (this.isTry ? DISPLACED_TRY_MS : DISPLACED_MS))
       : Infinity;
@@ -211,7 +207,7 @@ class Acquisition implements AcquireCaller {
       if (phase.name === "throttled") backlog.add(this.#clusterChanged, now());
       else if (this.#phase.name === "throttled") backlog.delete(this.#clusterChanged);
     }
-    if ("stopCheck" in this.#phase) this.#phase.stopCheck?.();
+    if (this.#phase.name === "refused") this.#phase.stopCheck();
     this.#phase = phase;
     if (alarmAt === undefined) this.#alarm.clear();
     else this.#alarm.set(alarmAt);
@@ -295,7 +291,7 @@ class Acquisition implements AcquireCaller {
     const { demand } = this;
     const leftMs = this.isTry ? 0 : Math.max(1, Math.ceil(demand.waitMs - (time - this.#began)));
     const waitS = Math.min(WAIT_S_MAX, Math.ceil(leftMs / 1000));
-    const exactMs = session.exactWaits ? Math.min(leftMs, waitS * 1000) : 0;
+    const exactMs = Math.min(leftMs, waitS * 1000);
     const owner = randomId();
     const frame = encodeAcquire(demand, owner, waitS, this.#began, time, exactMs);
     const stamp = session.sendAcquire(frame, owner, demand.keys[0], demand.limit, this, time);
@@ -305,7 +301,7 @@ class Acquisition implements AcquireCaller {
       owner,
       stamp,
       number: session.acquiresSent,
-      waitMs: exactMs || waitS * 1000,
+      waitMs: exactMs,
       partial: leftMs > waitS * 1000,
       leaveAt: Infinity,
     };
@@ -344,7 +340,7 @@ class Acquisition implements AcquireCaller {
     else if (phase.name !== "sent") this.#ask(now(), time);
     else if (time < this.#nextLook(phase)) this.#alarm.set(this.#nextLook(phase));
     else if (time >= phase.leaveAt && !this.isTry) this.#recover(phase, "another node became the leader");
-    else if (time >= this.#deadline && !this.isTry) this.#waitEnded(phase);
+    else if (time >= this.#deadline && !this.isTry) this.#fail(this.#overdue(phase.session));
     else phase.session.fail("the reply to an acquire is overdue");
   }
 
@@ -352,26 +348,7 @@ class Acquisition implements AcquireCaller {
   #nextLook(sent: Sent): number {
     const replyDue = Math.min(timeoutDue(sent) + REPLY_MS, sent.leaveAt);
     if (this.isTry) return replyDue;
-    return Math.min(
-      replyDue,
-      this.#awaitsTimeout(sent) ? sent.session.giveUpAt(timeoutDue(sent)) : this.#deadline,
-    );
-  }
-
-  /** An older leader counts whole seconds, so its timeout can come up to a second after the deadline. */
-  #awaitsTimeout(sent: Sent): boolean {
-    return !sent.partial && (sent.session.exactWaits || timeoutDue(sent) - this.#deadline <= TIMEOUT_DUE_MS);
-  }
-
-  #waitEnded(sent: Sent): void {
-    if (this.#awaitsTimeout(sent)) {
-      this.#fail(this.#overdue(sent.session));
-      return;
-    }
-    sent.stopCheck = checkLeader(sent.session, this.demand.keys[0], sent.number, (serves) => {
-      if (serves) this.#succeed(undefined);
-      else this.#fail(this.#unreachable());
-    });
+    return Math.min(replyDue, Math.max(this.#deadline, sent.session.giveUpAt(timeoutDue(sent))));
   }
 
   #explainRefusal(answer: Answer, { session, number }: Sent): void {
@@ -487,12 +464,7 @@ class Acquisition implements AcquireCaller {
 
   #abort(reason: unknown): void {
     const sent = this.#phase;
-    if (
-      sent.name !== "sent" ||
-      this.isTry ||
-      !sent.session.exactWaits ||
-      now() < timeoutDue(sent) - CROSSING_MS
-    ) {
+    if (sent.name !== "sent" || this.isTry || now() < timeoutDue(sent) - CROSSING_MS) {
       this.#fail(reason);
       return;
     }

@@ -106,6 +106,7 @@ export class TicketBroker {
    *
    * It starts to connect in the background.
    * It reads the file again before each connection attempt, and so picks up a new token, CA or address list.
+   * It ignores a file that lists no known address of its cluster, and warns, because that may be another cluster's file.
    *
    * @throws TicketError `invalid_input` for a missing or invalid file, or `io` for an unusable CA file.
    */
@@ -173,7 +174,7 @@ export class TicketBroker {
    *
    * An outage can look like a skip only if the leader's clock runs at the wrong rate. Otherwise the call asks again
    * for half of the hold. After an outage, only the calls within half of the hold are sure to share one run. The call
-   * waits neither for the hold nor for the reply to its release.
+   * waits up to five seconds for the reply to its release, and succeeds without one. It never waits for the hold.
    *
    * @throws TicketError With `unavailable` if the outage lasted. `work` has not run here.
    * @throws LeaseLostError The lease was lost before `work` ended. An error from `work` precedes it.
@@ -186,7 +187,13 @@ export class TicketBroker {
     checkDuration("holdMs", holdMs, 1000, LEASE_S_MAX * 1000);
     this.#client.telemetry.checkUnits(options);
     const ticket = await claimRun(this.#client, demand, holdMs);
-    return ticket ? { ran: true, value: await hold(ticket, work, Symbol.dispose) } : { ran: false };
+    if (!ticket) return { ran: false };
+    try {
+      return { ran: true, value: await hold(ticket, work, Symbol.dispose) };
+    } finally {
+      // A serverless platform may freeze the process as soon as this call returns.
+      await this.#client.releasesEnded(ticket.key);
+    }
   }
 
   /** Like `lock`, for one of the `limit` permits of a semaphore. */

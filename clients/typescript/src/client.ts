@@ -122,6 +122,11 @@ export class Client {
     return release;
   }
 
+  /** Resolves once the unconfirmed releases of a key have been answered or have failed. */
+  async releasesEnded(key: string): Promise<void> {
+    await Promise.all([...(this.#unconfirmed.get(key) ?? [])].map(({ ended }) => ended));
+  }
+
   /**
    * Closes once no ticket is open, or after `timeoutMs`. Returns whether none was open.
    * The first call decides how long the work gets, and later ones wait for it.

@@ -366,8 +366,10 @@ export class Ticket {
     if (this.#loss || this.#released || now() < this.#end) return;
     const stalledMs = this.#stalledMs + now() - this.#lookedAt;
     let cause = "it ran out";
-    if (this.#extending && this.#end >= this.#extendUntil && this.#extensions.length === 0) {
-      cause = "it ran out after the limit of autoExtendMs";
+    if (this.#extendUntil === this.#grantedAt) {
+      cause = "it ran out, because autoExtend is off (turn that on, or raise leaseMs)";
+    } else if (this.#extending && this.#end >= this.#extendUntil && this.#extensions.length === 0) {
+      cause = "it ran out after the limit of autoExtendMs (raise that limit, or shorten the work)";
     } else if (this.#extending && stalledMs > (this.#terms.leaseS * 1000) / 2) {
       cause =
         `the event loop was blocked, or the process was paused, for about ${Math.round(stalledMs / 1000)} s ` +

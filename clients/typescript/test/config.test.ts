@@ -5,9 +5,12 @@ import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { type TestContext, test } from "node:test";
+import { inspect } from "node:util";
 import { trim } from "../src/core/address.js";
 import { TicketBroker, type TicketError } from "../src/index.js";
+import { Access } from "../src/net/access.js";
 import { findConfig } from "../src/net/config.js";
+import type { Telemetry } from "../src/runtime/telemetry.js";
 
 function folderWith(context: TestContext, files: Record<string, string | Buffer>): string {
   const folder = mkdtempSync(join(tmpdir(), "ticketing-config-"));
@@ -63,16 +66,16 @@ test("variables alone are enough", async (context) => {
 
 test("an invalid file is named with its problem, but never with its token", async (context) => {
   const problems = {
-    'addrs = ["a"]\ntoken = "secret': /line 2 is not valid TOML: unfinished string/,
+    'addrs = ["a"]\ntoken = "secret': /line 2, column \d+ is not valid TOML: unfinished string/,
     'addrs = ["a"]\ntsl = "ca.pem"': /"tsl" is not one of/,
     'addrs = ["a"]\ntls = true': /tls is not a string/,
     'addrs = ["a"]\ntoken = "secret"\ntoken_file = "t"': /both token and token_file/,
     'token = "secret"': /invalid addrs/,
-    "token = \u201csecret\u201d": /line 1 .* U\+201C outside a string/,
+    "token = \u201csecret\u201d": /line 1, column 9 is not valid TOML/,
     'addrs = ["a"]\ntoken_file = "client.toml/t"': /cannot read its token_file/,
-    [`${"a.".repeat(20_000)}a = 1`]: /line 1 .* limit of 16 levels/,
-    [`token = "secret"\naddrs = ${"[".repeat(17)}`]: /line 2 .* limit of 16 levels/,
-    [`${"a.".repeat(15)}a = """${"[.".repeat(500_000)}"""`]: /"a" is not one of/,
+    [`${"a.".repeat(100_000)}a = 1`]: /"a" is not one of/,
+    [`token = "secret"\naddrs = ${"[".repeat(100_000)}`]: /nested too deeply/,
+    [`addrs = ${"{a = ".repeat(100_000)}`]: /nested too deeply/,
     [`# ${"x".repeat(1 << 20)}`]: /at most 1 MiB/,
   };
   for (const [text, problem] of Object.entries(problems)) {
@@ -83,6 +86,46 @@ test("an invalid file is named with its problem, but never with its token", asyn
       return !error.message.includes("secret");
     });
   }
+});
+
+test("a secret in place of a path is not repeated", async (context) => {
+  const secret = `Abcd-secret_${"w".repeat(31)}`;
+  const fileWith = (key: string) =>
+    folderWith(context, { "client.toml": `addrs = "a"\n${key} = "${secret}"` });
+  for (const path of [secret, fileWith("token_file"), fileWith("tls")]) {
+    await assert.rejects(
+      TicketBroker.fromConfig({ path }),
+      (error: Error) => error.message.includes("Abcd...(hidden)") && !inspect(error).includes(secret),
+    );
+  }
+});
+
+test("a changed file counts only if it shares an address with the cluster", async (context) => {
+  const here = folderWith(context, {});
+  const write = (addrs: string) =>
+    writeFileSync(join(here, "client.toml"), `addrs = "${addrs}"\ntoken = "of ${addrs}"`);
+  write("a:1");
+  const read = await findConfig(here, {}, {});
+  const errors: string[] = [];
+  const telemetry = { warnAlways: (line: string) => errors.push(line) } as unknown as Telemetry;
+  const access = new Access(await read(), read, telemetry);
+  access.learn("announced:1");
+  for (const [addrs, followed] of [
+    ["b:1", "a:1"],
+    ["b:1", "a:1"],
+    ["a:1,b:1", "a:1,b:1"],
+    ["announced:1", "announced:1"],
+    ["b:1", "b:1"],
+  ] as const) {
+    write(addrs);
+    await access.refresh(60_000);
+    assert.deepEqual(
+      [access.addresses.map(({ text }) => text).join(), access.token],
+      [followed, `of ${followed}`],
+    );
+  }
+  assert.equal(errors.length, 1);
+  assert.match(errors.join(), /lists b:1, .* restart the program/);
 });
 
 test("a CA in memory that is not PEM is refused by name", () => {

@@ -95,11 +95,7 @@ test("replies", () => {
     const { token, owner, key, text, slot, limit, waited_ms: waitedMs } = each.fields ?? each;
     const opcode = bytes(each.hex).toString("latin1", 0, 1);
     if (opcode === "A") {
-      assert.throws(
-        () => decode(each.hex),
-        malformed,
-        "a legacy grant answers nothing that the library sends",
-      );
+      assert.throws(() => decode(each.hex), malformed, "the reply A answers nothing that the library sends");
       continue;
     }
     const type = types[opcode];

@@ -35,6 +35,16 @@ test("work that outlasts its broker is still a run", async (context) => {
   assert.equal((await broker.once("job", HOLD, () => broker.close())).ran, true);
 });
 
+test("the job's key is free when a call ends, also after failed work and lost sessions", async (context) => {
+  const { broker, cluster } = await connect(context);
+  await broker.once("job", HOLD, () => {
+    for (const socket of cluster.sockets.keys()) socket.destroy();
+  });
+  assert.equal(cluster.held.has("job"), false);
+  await assert.rejects(broker.once("failing", HOLD, () => assert.fail()));
+  assert.equal(cluster.held.has("failing"), false);
+});
+
 test("a bad option takes no marker", async (context) => {
   const { broker, cluster } = await connect(context);
   for (const options of [{}, { holdMs: 30 }, { ...HOLD, waitMs: 1 }, { ...HOLD, autoExtendMs: -1 }]) {

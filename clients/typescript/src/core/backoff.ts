@@ -1,4 +1,9 @@
-/** Delays that double up to a limit. Each is shortened by up to half, so that clients do not retry in step. */
+/** Shortens a delay by up to half, so that clients do not retry in step. */
+export function jittered(ms: number): number {
+  return ms * (1 - Math.random() / 2);
+}
+
+/** Jittered delays that double up to a limit. */
 export class Backoff {
   #nextMs: number;
 
@@ -10,7 +15,7 @@ export class Backoff {
   }
 
   next(): number {
-    const delay = this.#nextMs * (1 - Math.random() / 2);
+    const delay = jittered(this.#nextMs);
     this.#nextMs = Math.min(this.longestMs, this.#nextMs * 2);
     return delay;
   }

@@ -151,7 +151,7 @@ function readState(bytes: Buffer, at: number, text: string): Answer {
   return { type: "state", id: bytes.readBigUInt64BE(at), key, state: withJson(state) };
 }
 
-/** `A` is absent, because it answers only a legacy acquire, which this library never sends. */
+/** `A` is absent, because it answers only the request `A`, which this library never sends. */
 const LAYOUTS: Readonly<Record<string, Layout>> = {
   G: grant(false),
   P: grant(true),

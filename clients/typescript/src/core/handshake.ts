@@ -8,12 +8,8 @@ export const LINE_BYTES_MAX = 256;
 const NONCE_LENGTH_MIN = 16;
 
 export interface Banner {
-  /** Whether the server has everything that release 0.2.0 has. */
+  /** Whether the server has every feature that this library needs. */
   readonly supported: boolean;
-  /** Whether it accepts a wait in milliseconds. */
-  readonly exactWaits: boolean;
-  /** Whether it can say that a refusal is due to the length of a queue. */
-  readonly queueFull: boolean;
   /** Whether the node has known no serving leader for 2 s. */
   readonly leaderless: boolean;
   /** Absent until the node is a member. */
@@ -44,9 +40,7 @@ export function parseBanner(line: string): Banner {
     domain = { text, firstToken: BigInt(digits), standalone: fields.includes("s") };
   }
   return {
-    supported: ["x", "w", "r", "i"].every((flag) => fields.includes(flag)),
-    exactWaits: fields.includes("m"),
-    queueFull: fields.includes("f"),
+    supported: ["x", "w", "r", "i", "m", "f"].every((flag) => fields.includes(flag)),
     leaderless: fields.includes("o"),
     domain,
     node,

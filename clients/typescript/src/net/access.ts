@@ -8,7 +8,7 @@ import { invalid } from "../core/checks.js";
 import { InvalidInputError, messageOf, TicketError } from "../core/errors.js";
 import type { Telemetry } from "../runtime/telemetry.js";
 import { within } from "../runtime/waiting.js";
-import { readText, readTextSync } from "./files.js";
+import { readText, readTextSync, withoutSecrets } from "./files.js";
 import { type ConnectionSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
 
 export interface Tls {
@@ -26,16 +26,19 @@ const SYSTEM_BUNDLES = [
   "/etc/ssl/cert.pem",
 ];
 
+const KNOWN_MAX = 64;
+
 /** The addresses, client token and TLS context, which follow the files that they came from. */
 export class Access {
   addresses: readonly Address[];
-  /** The spellings of the client token, in the order in which they are tried. */
-  tokens: readonly string[];
+  token: string;
   tls: Tls | undefined;
   #mode: Mode;
   #ca: string | undefined;
   #refreshing: Promise<void> | undefined;
   #problem = "";
+  /** The cluster's earlier and announced addresses, oldest first. */
+  readonly #known = new Set<string>();
 
   constructor(
     settings: ConnectionSettings,
@@ -43,7 +46,7 @@ export class Access {
     private readonly telemetry: Telemetry,
   ) {
     this.addresses = parseAddresses(settings.addrs);
-    this.tokens = spellings(settings.token ?? "");
+    this.token = checkToken(settings.token ?? "");
     this.#mode = checkMode(settings.tls ?? "off");
     const mode = this.#mode;
     try {
@@ -61,22 +64,41 @@ export class Access {
     return this.reread?.tlsFile ? `tls in ${this.reread.tlsFile}` : "tls";
   }
 
+  /** Records an address of the cluster. The wire names no cluster, so a changed file must share one. */
+  learn(address: string): void {
+    this.#known.delete(address);
+    this.#known.add(address);
+    const [oldest = ""] = this.#known;
+    if (this.#known.size > KNOWN_MAX) this.#known.delete(oldest);
+  }
+
   /** Reads the files again, and waits at most `ms` for that. An unusable file changes nothing. */
   async refresh(ms: number): Promise<void> {
     this.#refreshing ??= this.#reload()
-      .catch((error) => {
-        const problem = messageOf(error);
-        if (problem !== this.#problem) this.telemetry.log("warn", `keeping the earlier settings: ${problem}`);
-        this.#problem = problem;
-      })
+      .catch((error) => this.#keep(messageOf(error), (line) => this.telemetry.log("warn", line)))
       .finally(() => {
         this.#refreshing = undefined;
       });
     await within(ms, this.#refreshing, () => {});
   }
 
+  #keep(problem: string, report: (line: string) => void): void {
+    if (problem !== this.#problem) report(`keeping the previous connection settings: ${problem}`);
+    this.#problem = problem;
+  }
+
   async #reload(): Promise<void> {
     const settings = await this.reread?.();
+    const addresses = settings ? parseAddresses(settings.addrs) : this.addresses;
+    const [present, listed] = [this.addresses.map(({ text }) => text), addresses.map(({ text }) => text)];
+    if (!listed.some((address) => present.includes(address) || this.#known.has(address))) {
+      this.#keep(
+        `the configuration now lists ${listed.join(", ")}, and none of these is a known address of this cluster; ` +
+          "restart the program to move it to another cluster",
+        (line) => this.telemetry.warnAlways(line),
+      );
+      return;
+    }
     const offered = settings?.tls ?? "off";
     // A changed file must not weaken TLS.
     const mode = offered === "off" || offered === "insecure-skip-verify" ? this.#mode : checkMode(offered);
@@ -88,8 +110,9 @@ export class Access {
     }
     this.#mode = mode;
     if (settings) {
-      this.addresses = parseAddresses(settings.addrs);
-      this.tokens = spellings(settings.token ?? "");
+      for (const address of present) this.learn(address);
+      this.addresses = addresses;
+      this.token = checkToken(settings.token ?? "");
     }
     this.#problem = "";
   }
@@ -105,9 +128,10 @@ export class Access {
   }
 }
 
-function spellings(token: unknown): string[] {
+/** Removes padding, unless the token consists of nothing else. */
+function checkToken(token: unknown): string {
   if (typeof token !== "string") throw new InvalidInputError("token", `(${typeof token})`, "a string");
-  return [...new Set([trim(token) || token, token])];
+  return trim(token) || token;
 }
 
 function checkMode(mode: TlsMode): Mode {
@@ -146,5 +170,7 @@ function unusable(mode: Mode, cause: unknown, setting: string): TicketError {
   }
   const file = isFile(mode) ? `the CA file ${mode.caFile}` : "the system's root certificates";
   const message = `cannot use ${file}: ${messageOf(cause)}; set ${setting} to the path of the cluster's ca.pem`;
-  return new TicketError("io", message, { cause });
+  const shown = withoutSecrets(message);
+  // The cause repeats the path.
+  return new TicketError("io", shown, shown === message ? { cause } : {});
 }

@@ -47,6 +47,8 @@ export class Cluster {
   constructor(private readonly options: ClusterOptions) {
     this.#sessionEvents = {
       namedLeader: (session, leader) => {
+        // A node sends a hint only after an election, so even the former leader is worth a fast search.
+        this.#pool.endSearch();
         this.#hear(session, leader);
         this.#update();
       },
@@ -219,6 +221,7 @@ export class Cluster {
     }
     const session = new Session(connection, this.options.hello, this.#sessionEvents);
     this.#sessions.set(session, link);
+    if (session.node !== undefined) this.options.access.learn(session.node);
     this.#pool.failures.delete(link.address.text);
     this.options.telemetry.emit("session_opened", [], link.address.text);
     const old = link.attach(session);
@@ -268,10 +271,12 @@ export class Cluster {
     this.#update();
   }
 
-  #record({ address }: Link, error: TicketError): void {
+  #record({ address, session }: Link, error: TicketError): void {
     const { failures } = this.#pool;
     if (failures.get(address.text)?.message !== error.message) {
-      this.options.telemetry.log("warn", `the connection to ${address.text} failed: ${error.message}`);
+      // A search behind a load balancer often meets a node that is down.
+      const level = session && !session.inDoubt(now()) ? "info" : "warn";
+      this.options.telemetry.log(level, `the connection to ${address.text} failed: ${error.message}`);
     }
     failures.set(address.text, error);
   }
@@ -316,6 +321,7 @@ export class Cluster {
   #setLeader(leader: string, source: Session): void {
     if (leader === this.#leader) return;
     this.#leader = leader;
+    this.options.access.learn(leader);
     this.options.telemetry.log("info", `the leader is ${leader}`);
     const link = this.#sessions.get(source);
     if (link && source.node !== leader) this.#pool.follow(leader, link);

@@ -1,10 +1,10 @@
 import { stat } from "node:fs/promises";
 import { dirname, join, resolve } from "node:path";
+import { parse, TomlError } from "smol-toml";
 import { parseAddresses, trim } from "../core/address.js";
 import { InvalidInputError, messageOf, quote } from "../core/errors.js";
-import { readText } from "./files.js";
+import { readText, withoutSecrets } from "./files.js";
 import { type ConnectionSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
-import { parseToml } from "./toml.js";
 
 const FILE_NAME = "client.toml";
 const KEYS = ["addrs", "token", "token_file", "tls"];
@@ -44,7 +44,7 @@ export async function findConfig(
     } catch (error) {
       throw new InvalidInputError(
         "path",
-        `${JSON.stringify(file)} (${messageOf(error)})`,
+        withoutSecrets(`${JSON.stringify(file)} (${messageOf(error)})`),
         "a valid client.toml or its directory",
       );
     }
@@ -70,6 +70,20 @@ async function fileIn(path: string): Promise<string> {
 function tlsMode(text: string, folder: string): TlsMode {
   const word = trim(text);
   return isTlsWord(word) ? word : { caFile: resolve(folder, text) };
+}
+
+/** An error gives the position and the cause, but never a value, which could be the client token. */
+function parseToml(text: string): Record<string, unknown> {
+  try {
+    return parse(text);
+  } catch (error) {
+    if (!(error instanceof TomlError)) throw error;
+    // The rest of the parser's message quotes the line.
+    const [cause = ""] = error.message.replace("Invalid TOML document: ", "").split("\n");
+    if (cause.includes("nested"))
+      throw new Error("it is nested too deeply; check that this is the right file");
+    throw new Error(`line ${error.line}, column ${error.column} is not valid TOML: ${cause}`);
+  }
 }
 
 async function readClientFile(file: string): Promise<ConnectionSettings> {

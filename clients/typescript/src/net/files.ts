@@ -1,4 +1,3 @@
-import { isUtf8 } from "node:buffer";
 import { readFileSync, type Stats, statSync } from "node:fs";
 import { readFile, stat } from "node:fs/promises";
 
@@ -13,10 +12,21 @@ function checkFile(stats: Stats): void {
 
 /** Drops a byte order mark, and turns every kind of line end into a line feed, as the `ticketing` command does. */
 function decode(bytes: Buffer): string {
-  if (["fffe", "feff"].includes(bytes.toString("hex", 0, 2)))
-    throw new Error("it is UTF-16; save it as UTF-8");
-  if (!isUtf8(bytes)) throw new Error("it is not valid UTF-8; save it as UTF-8");
-  return new TextDecoder().decode(bytes).replace(/\r\n?/g, "\n");
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes).replace(/\r\n?/g, "\n");
+  } catch {
+    throw new Error("it is not UTF-8 text; save it as UTF-8, not as UTF-16 or ANSI");
+  }
+}
+
+/** Shortens each word that has the form of a generated secret, which a user may type in place of a path. */
+export function withoutSecrets(text: string): string {
+  // 32 bytes in Base64 leave four bits for the last character.
+  return text.replace(/[\w-]+/g, (word) =>
+    /^.{42}[AEIMQUYcgkosw048]$/.test(word) && /[A-Z]/.test(word) && /[a-z]/.test(word)
+      ? `${word.slice(0, 4)}...(hidden)`
+      : word,
+  );
 }
 
 export async function readText(path: string): Promise<string> {

@@ -22,6 +22,7 @@ export interface LinkEvents {
   failed(link: Link, error: TicketError): void;
 }
 
+export const BACKOFF_MAX_MS = 3200;
 const STABLE_MS = 1000;
 /** A slow disk must not delay the dial that saves a lease. */
 const REFRESH_MS = 250;
@@ -41,9 +42,8 @@ export class Link {
   /** What the current dial waits for, if that may explain why a call fails. */
   pending: string | undefined;
   #dialling: AbortController | undefined;
-  #acceptedToken: string | undefined;
   #stopped = false;
-  readonly #backoff = new Backoff(100, 3200);
+  readonly #backoff = new Backoff(100, BACKOFF_MAX_MS);
   readonly #retry = new Alarm(() => this.maintain(now()));
 
   constructor(
@@ -131,14 +131,14 @@ export class Link {
   async #connect(signal: AbortSignal): Promise<Connection> {
     const { access } = this;
     const ips = await this.#prepare(signal);
-    const { tokens, tls } = access;
+    const { token, tls } = access;
     try {
       return await this.#authenticate(ips, signal);
     } catch (error) {
       if (!(error instanceof TicketError) || error.kind === "not_connected") throw error;
       // A refusal fails the caller's requests, so it counts only if the files really have nothing newer.
       await access.refresh(REFRESH_AFTER_REFUSAL_MS);
-      if (access.tls === tls && access.tokens.at(-1) === tokens.at(-1)) throw error;
+      if (access.tls === tls && access.token === token) throw error;
       return this.#authenticate(ips, signal);
     }
   }
@@ -157,24 +157,17 @@ export class Link {
   }
 
   async #authenticate(ips: readonly string[], signal: AbortSignal): Promise<Connection> {
-    const { tokens, tls } = this.access;
-    let rejection: unknown;
-    for (const token of tokens[1] === this.#acceptedToken ? tokens.toReversed() : tokens) {
-      try {
-        const connection = await dial(this.address, ips, tls, token, signal, {
-          tlsSetting: this.access.tlsSetting,
-          pending: (reason) => {
-            this.pending = reason;
-          },
-        });
-        this.#acceptedToken = token;
-        return connection;
-      } catch (error) {
-        if (!(error instanceof TicketError && error.kind === "auth")) throw error;
-        rejection =
-          !token && process.env.TICKETING_WITHHELD ? new TicketError("auth", TOKEN_WITHHELD) : error;
-      }
+    const { token, tls, tlsSetting } = this.access;
+    const pending = (reason: string | undefined) => {
+      this.pending = reason;
+    };
+    try {
+      return await dial(this.address, ips, tls, token, signal, { tlsSetting, pending });
+    } catch (error) {
+      const rejected = error instanceof TicketError && error.kind === "auth";
+      throw rejected && !token && process.env.TICKETING_WITHHELD
+        ? new TicketError("auth", TOKEN_WITHHELD)
+        : error;
     }
-    throw rejection;
   }
 }

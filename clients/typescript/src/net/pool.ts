@@ -1,4 +1,5 @@
 import { type Address, isLoopback, parseAddress } from "../core/address.js";
+import { jittered } from "../core/backoff.js";
 import type { TicketError } from "../core/errors.js";
 import { stopping } from "../core/handshake.js";
 import { refusal } from "../core/refusal.js";
@@ -6,7 +7,7 @@ import { Alarm } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
 import type { Access } from "./access.js";
 import type { Connection } from "./dial.js";
-import { Link, type LinkEvents } from "./link.js";
+import { BACKOFF_MAX_MS, Link, type LinkEvents } from "./link.js";
 import { Resolver } from "./resolver.js";
 
 export interface PoolEvents {
@@ -22,6 +23,7 @@ export const SEARCH_MS = 3000;
 /** For how long a try-acquire follows a planned change of leader. */
 export const HANDOVER_MS = 1000;
 const FAST_SEARCHES = 20;
+const SLOW_SEARCHES = 5;
 
 /** Decides which addresses to dial: the configured ones, hinted ones, and a load balancer again. */
 export class Pool {
@@ -87,7 +89,7 @@ export class Pool {
   search(leader: string | undefined): void {
     if (leader !== this.#sought) this.endSearch();
     this.#sought = leader;
-    if (!this.#search.isSet) this.#search.set(now() + (this.#searches < FAST_SEARCHES ? 50 : 1000));
+    if (!this.#search.isSet) this.#search.set(now() + searchPauseMs(this.#searches));
   }
 
   endSearch(): void {
@@ -203,6 +205,12 @@ export class Pool {
     }
     if (link) this.search(leader);
   }
+}
+
+/** A search that lasts meets an outage, so it slows down to the longest delay of a link's back-off. */
+function searchPauseMs(searches: number): number {
+  if (searches < FAST_SEARCHES) return 50;
+  return searches < FAST_SEARCHES + SLOW_SEARCHES ? 1000 : jittered(BACKOFF_MAX_MS);
 }
 
 /** Whether dialling `link` is expected to reach `node`. */

@@ -63,7 +63,6 @@ export const CHECK_MS = 500;
 export class Session {
   readonly node: string | undefined;
   readonly domain: Domain | undefined;
-  readonly exactWaits: boolean;
   /** Whether the node had been without a leader for 2 s when the session opened. */
   readonly leaderless: boolean;
   /** How many acquires were written. */
@@ -100,14 +99,13 @@ export class Session {
   ) {
     this.node = banner.node;
     this.domain = banner.domain;
-    this.exactWaits = banner.exactWaits;
     this.leaderless = banner.leaderless;
     this.#socket = socket;
     this.#freezesSurvived = freezesBefore;
     this.#handshakeFroze = freezesBefore !== this.#freezesAtOpening;
     this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
-    if (banner.queueFull) this.#write(encodeReadsQueueFull(), this.openedAt);
+    this.#write(encodeReadsQueueFull(), this.openedAt);
     this.#write(encodeClockSample(this.openedAt), this.openedAt);
     this.#watchdog.set(this.openedAt + DOUBT_MS);
     const closed = () => this.fail(socket.errored?.message ?? "the node closed the connection");
@@ -151,7 +149,7 @@ export class Session {
 
   /** Whether the node has just proved that it leads a majority. A missing reply then means overload, not an outage. */
   serves(time: number): boolean {
-    return this.exactWaits && this.open && !this.#deposed && time < this.#servedAt + this.patienceMs;
+    return this.open && !this.#deposed && time < this.#servedAt + this.patienceMs;
   }
 
   get roundTripMs(): number {
@@ -181,8 +179,7 @@ export class Session {
 
   /** Counts a call's first request against the send window. The reply to a later inspection proves that it was read. */
   countUnread(key: string, time: number): void {
-    if (!this.exactWaits || this.#table.acquireCount <= PROBE_EVERY || ++this.#unread % PROBE_EVERY !== 0)
-      return;
+    if (this.#table.acquireCount <= PROBE_EVERY || ++this.#unread % PROBE_EVERY !== 0) return;
     const answered = () => {
       this.#unread -= PROBE_EVERY;
       this.events.windowOpened();
