@@ -4,7 +4,6 @@ Invariant: the receiver never follows the sender, and truncates only as the last
 one, could ask. It commits only what a later configuration proves to be committed.
 """
 
-import msgspec
 import pytest
 
 from tests.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, commands, leader
@@ -15,8 +14,6 @@ from ticketing.raft.messages import (
     PreVoteAnswer,
     PreVoteRequest,
     WireEntry,
-    decode,
-    encode,
     encode_change,
 )
 from ticketing.raft.types import ConfigurationChange, EntryKind, RaftSettings
@@ -151,17 +148,6 @@ def test_member_that_has_found_a_leader_ignores_a_late_tail():
     behind.append(C, 2, (2, 2))
     behind.receive(A, PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))))
     assert behind.log() == [(2, 2)]
-
-
-def test_version_1_4_reads_the_answer_and_sends_one_without_a_tail():
-    class Released(msgspec.Struct, array_like=True, tag=2):
-        term: int
-        prospective: int
-        granted: bool
-
-    with_tail, released = PreVoteAnswer(2, 3, False, LogTail(2, 2, commands(2))), Released(2, 3, False)
-    assert msgspec.msgpack.decode(encode(with_tail), type=Released) == released
-    assert encode(decode(msgspec.msgpack.encode(released))) == msgspec.msgpack.encode(released)
 
 
 def test_electable_voter_needs_the_terms_first_entry_and_the_committed_configuration():

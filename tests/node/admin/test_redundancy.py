@@ -1,14 +1,10 @@
 """The verdict on whole nodes: the reported redundancy, `can-stop` and the stop approval agree, and are true."""
 
-import msgspec
 import pytest
 
 from tests.node.fake_shell import OWNER, VirtualCluster, formed
 from tests.node.steps import SMALL_LOG, hold
 from tests.support.sampling import sample
-from ticketing.node.clock import messages as clock_messages
-from ticketing.node.membership import messages as membership_messages
-from ticketing.node.membership.messages import IfHalting
 from ticketing.node.membership.voter_faults import LASTING_NS
 from ticketing.node.peers.framing import PeerKind
 from ticketing.protocol import frames
@@ -324,23 +320,3 @@ def test_short_faults_name_nothing():
     first.drops = second.drops = lambda *_: False
     first.wall_offset_ns = 0
     never_limited(cluster, 5 * SECOND)
-
-
-def test_version_1_4_reads_the_new_fields_and_its_silence_counts_as_health():
-    class Probe(msgspec.Struct, array_like=True, tag=1):
-        sent_ns: int
-        inside: bool | None = None
-
-    class Stop(msgspec.Struct, array_like=True, tag=1):
-        node_id: int
-        incarnation: int
-        term: int
-
-    probe = clock_messages.encode(clock_messages.ClockProbe(7, True, clock_messages.FaultReport(("b",))))
-    assert msgspec.msgpack.decode(probe, type=Probe) == Probe(7, True)
-    assert clock_messages.decode(msgspec.msgpack.encode(Probe(7))).faults is None
-    request = membership_messages.encode(membership_messages.StopRequest(1, 2, 3, IfHalting.REFUSE))
-    assert msgspec.msgpack.decode(request, type=Stop) == Stop(1, 2, 3)
-    assert (
-        membership_messages.decode_stop(msgspec.msgpack.encode(Stop(1, 2, 3))).if_halting == IfHalting.APPROVE
-    )

@@ -115,7 +115,7 @@ def test_a_bound_that_could_not_be_rewritten_still_covers_later_grants(end):
     assert 19 < form(cluster) < 21
 
 
-def test_leadership_moves_to_an_older_version_that_reports_no_tokens():
+def test_leadership_moves_to_a_voter_whose_tokens_are_unknown():
     cluster = VirtualCluster()
     failed = cluster.machines[0]
     failed.drops = lambda _name, kind, _payload: kind == PeerKind.TOKENS

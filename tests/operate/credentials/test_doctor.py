@@ -53,7 +53,7 @@ def test_healthy_cluster_prints_only_the_answer_and_the_totals(
 def test_all_flag_and_json(fake_admin: FakeAdmin, run_cli: RunCli) -> None:
     code, out, _ = run_cli("doctor", "--all")
     assert code == 0
-    assert "all run 0.1.0" in out
+    assert "all run 2.0.0" in out
     code, out, _ = run_cli("doctor", "-o", "json")
     result = json.loads(out)
     assert (code, result["ok"], out.count("\n")) == (0, True, 1)
@@ -186,7 +186,7 @@ def test_node_errors_become_findings() -> None:
         "reload_fault": "node.toml:3: is wrong",
         "client_connections_max": 800,
     }
-    second = node_status(2, process=process, links={"missing": ["node-3"]}, version="0.0.9")
+    second = node_status(2, process=process, links={"missing": ["node-3"]}, version="1.10.0")
     assert bad(checks.statuses(replies(node_status(1), second, node_status(3)))) == [
         ("certificates", "node-2", "fault"),
         ("config", "node-2", "fault"),

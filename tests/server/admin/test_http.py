@@ -493,7 +493,6 @@ def test_rejected_command_is_audited(on_loop: Run, tmp_path: Path) -> None:
             assert (event["kind"], event["event"]) == ("audit", "admin command refused")
             assert (event["facts"]["why"], event["facts"]["id"]) == ("rolling upgrade", "i1")
             assert event["action"]["code"] == "command_refused"
-            # A command up to 1.4 would skip an event with `what`, and would print the action among the facts.
             assert "what" not in event
             assert "action" not in event["facts"]
 

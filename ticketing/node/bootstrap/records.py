@@ -67,8 +67,6 @@ class DomainRecords:
         """
         if not self._writes and not TOKENS_RESERVED // 2 <= self._mark - next_token <= TOKENS_RESERVED:
             self._mark = next_token + TOKENS_RESERVED
-            # Releases without a mark start above this field, which keeps tokens rising through a rollback.
-            self._highest_recorded = max(self._highest_recorded, next_token)
             self._store_floor(lambda: None)
 
     def limit_tokens(self, mark: int) -> None:

@@ -37,7 +37,7 @@ class StartCheckRoute:
         return json_response(msgspec.to_builtins(await asyncio.shield(self._running)))
 
     def _run(self) -> StartCheck:
-        """No output proves nothing: a rollback installs a version without the check, and an upgrade may move it."""
+        """No output proves nothing: an upgrade may have moved the check."""
         settings = self._settings()
         if not settings.start_check:
             return StartCheck()

@@ -71,7 +71,7 @@ groups:
             {{- else }} Its clock check fails.{{ end }} Run `ticketing clock`.
           runbook_url: "<<runbooks>>#ticketingtimesourcelost"
       - alert: TicketingCertificateExpiring
-        # The second line waits for the last quarter of a short certificate's life. Older nodes lack its metric.
+        # The second line waits for the last quarter of a short certificate's life.
         expr: >-
           ticketing_certificate_expiry_timestamp_seconds{job="<<job>>"} - time() < 14 * 86400
           unless ticketing_certificate_warning_timestamp_seconds{job="<<job>>"} > time()
