@@ -82,7 +82,8 @@ func New(config Config, options ...BrokerOption) (*Broker, error) {
 // The path names a client.toml or its directory. If it is empty, FromConfig uses $TICKETING_CONFIG, or looks in
 // the current directory, in ./ticketing-cluster and in $XDG_CONFIG_HOME/ticketing. The variables TICKETING_ADDRS,
 // TICKETING_TOKEN and TICKETING_TLS override the file. The broker reads the file again before each dial, so it
-// picks up a new client token, CA or address list. It never changes to a weaker TLS mode.
+// picks up a new client token, CA or address list. It never changes to a weaker TLS mode, and it ignores a file that
+// lists no known address of its cluster.
 func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
 	file, err := findConfig(path)
 	if err != nil {
@@ -111,6 +112,7 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 	b.engine = engine{
 		report: startReporter(b.settings.logger, b.settings.hook),
 		dial:   func(sl *slot) { b.spawn(func() { b.connect(sl) }) },
+		learn:  access.known.add,
 		random: systemRandom,
 		name:   clientName(b.settings.name),
 	}
@@ -178,6 +180,9 @@ func (b *Broker) runTimers() {
 		case <-alarm.C:
 		}
 		b.do(func(e *engine) {
+			if !countsSleep {
+				e.noteDate(time.Now())
+			}
 			b.wakesAt = min(e.timers.next(), e.now+heartbeat)
 			alarm.Reset(b.wakesAt - e.now)
 		})

@@ -20,6 +20,9 @@ var (
 	suspended  atomic.Int64
 )
 
+// countsSleep says that elapsed goes on while the machine is suspended.
+const countsSleep = true
+
 func init() { measureSuspension() }
 
 // elapsed reads a clock that ignores steps and slewing, and counts the time that the machine was suspended.

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -88,7 +89,7 @@ func (t TLS) strength() int {
 // A target is a validated Config.
 type target struct {
 	addresses []string
-	tokens    []string // the spellings to try
+	token     string
 	mode      TLS
 	ca        []byte
 	tls       *tls.Config // nil if off
@@ -98,6 +99,8 @@ type target struct {
 type access struct {
 	read      func() (Config, *Error)
 	tlsSource string // where the user sets tls, such as " in /etc/client.toml"; empty for a Config
+
+	known knownAddresses
 
 	mu      sync.Mutex
 	last    target
@@ -126,8 +129,11 @@ func (a *access) load() (t target, err *Error) {
 	if t.addresses, err = parseAddresses(config.Addrs, keepSpelling); err != nil {
 		return t, err
 	}
-	// A deployed token may really end in a space.
-	t.tokens = slices.Compact([]string{cmp.Or(trim(config.Token), config.Token), config.Token})
+	if a.known.add(a.last.addresses...); a.last.addresses != nil && !a.known.hasAny(t.addresses) {
+		return t, newError(ErrInvalidInput, "the configuration now lists %s, and none of these is a known address of this "+
+			"cluster; restart the program to move it to another cluster", strings.Join(t.addresses, ", ")).because(errOtherCluster)
+	}
+	t.token = cmp.Or(trim(config.Token), config.Token)
 	switch t.mode = config.TLS; {
 	case t.mode.strength() < a.last.mode.strength():
 		return t, invalid("tls", string(t.mode), "as strong as before; restart the program to weaken it")
@@ -145,8 +151,8 @@ func (t *target) loadCA(last target, tlsSource string) *Error {
 	if t.mode.isPEM() {
 		source, t.ca = "the text given to CAPEM", []byte(t.mode[len(pemPrefix):])
 	} else if t.ca, err = readFile(string(t.mode)); err != nil {
-		return newError(ErrIO, "cannot read the CA file: %v; tls%s must be off, system-roots, insecure-skip-verify "+
-			"or the path of the cluster's ca.pem", err, tlsSource).because(err)
+		return newError(ErrIO, "cannot read the CA file: %s; tls%s must be off, system-roots, insecure-skip-verify "+
+			"or the path of the cluster's ca.pem", withoutSecrets(err.Error()), tlsSource).because(err)
 	}
 	if last.ca != nil && bytes.Equal(t.ca, last.ca) {
 		t.tls = last.tls
@@ -242,9 +248,9 @@ func (f *configFile) readTOML() (config Config, problem *Error) {
 	if err != nil {
 		return config, f.problem("cannot read the configuration: %v; pass the path of the cluster's client.toml", err).because(err)
 	}
-	table, line, cause := parseTOML(strings.TrimPrefix(text, byteOrderMark))
+	table, cause := parseTOML(strings.TrimPrefix(text, byteOrderMark))
 	if cause != "" {
-		return config, f.problem("%s is invalid at line %d: %s; correct that line", f.path, line, cause)
+		return config, f.problem("%s %s", f.path, cause)
 	}
 	var tokenFile string
 	config.TLS = TLSOff
@@ -311,9 +317,19 @@ func (f *configFile) beside(path string) string {
 }
 
 func (f *configFile) problem(format string, args ...any) *Error {
-	err := newError(ErrInvalidInput, format, args...)
-	err.Field, err.Value, err.Range = "path", f.path, "a valid client.toml or its directory"
+	err := newError(ErrInvalidInput, "%s", withoutSecrets(fmt.Sprintf(format, args...)))
+	err.Field, err.Value, err.Range = "path", withoutSecrets(f.path), "a valid client.toml or its directory"
 	return err
+}
+
+// withoutSecrets shortens each word that has the form of a generated secret, which a user may type in place of a path.
+func withoutSecrets(text string) string {
+	return regexp.MustCompile(`[\w-]+`).ReplaceAllStringFunc(text, func(word string) string {
+		if len(word) != 43 || word == strings.ToLower(word) || word == strings.ToUpper(word) {
+			return word
+		}
+		return word[:4] + "...(hidden)"
+	})
 }
 
 func absolute(path string) string {
@@ -326,13 +342,11 @@ func absolute(path string) string {
 // readText reads a UTF-8 file, and normalises its line endings.
 func readText(path string) (string, error) {
 	data, err := readFile(path)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", err
-	case bytes.HasPrefix(data, []byte{0xFF, 0xFE}) || bytes.HasPrefix(data, []byte{0xFE, 0xFF}):
-		return "", fmt.Errorf("%s is not UTF-8 but UTF-16; save it as UTF-8", path)
-	case !utf8.Valid(data):
-		return "", fmt.Errorf("%s is not UTF-8; save it as UTF-8", path)
+	}
+	if !utf8.Valid(data) {
+		return "", fmt.Errorf("%s is not UTF-8 text; save it as UTF-8, not as UTF-16 or ANSI", path)
 	}
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data)), nil
 }

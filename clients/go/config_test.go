@@ -69,14 +69,16 @@ func TestABadConfigurationSaysWhatIsWrongAndShowsNoSecret(t *testing.T) {
 		"unknown key Token":                    "addrs = ['a']\nToken = 'hunter2'",
 		"both token and token_file":            "addrs = ['a']\ntoken = 'hunter2'\ntoken_file = 't'",
 		"cannot read the token_file":           "addrs = ['a']\ntoken_file = 't'",
+		"/Aaaa...(hidden)":                     "addrs = ['a']\ntoken_file = 'Aaaahunter" + strings.Repeat("A", 33) + "'",
 		"at least one":                         "token = 'hunter2'",
 		"...@a":                                "addrs = ['tcp://me:hunter2@a']",
-		"line 2: expected value":               "addrs = ['a']\ntoken = hunter",
-		"line 2: Key (hidden) has already":     "addrs = ['a']\naddrs = ['a']",
-		"line 1: it has the character U+201C":  "token = \u201chunter2\u201d",
-		"limit of 16 levels":                   strings.Repeat("a.", 20_000) + "a = 1",
-		"line 2: it is nested":                 "token = 'hunter2'\naddrs = " + strings.Repeat("[", 17),
-		"line 1: it is nested":                 "a = " + strings.Repeat("{a = ", 20_000),
+		"line 2, column 9: expected value":     "addrs = ['a']\ntoken = hunter",
+		"Key (hidden) has already":             "addrs = ['a']\naddrs = ['a']",
+		"line 1, column 9":                     "token = \u201chunter2\u201d",
+		"nested too deeply":                    strings.Repeat("a.", 100_000) + "a = 1",
+		"is nested too deeply":                 "token = 'hunter2'\naddrs = " + strings.Repeat("[", 100_000),
+		"nested too deeply; check":             "a = " + strings.Repeat("{a = ", 100_000),
+		"not as UTF-16 or ANSI":                "token = 'hunter\xe9'",
 		"unknown key a;":                       strings.Repeat("a.", 15) + "a = '''" + strings.Repeat("[.", 99) + "'''",
 		"value for token: it must be a string": "addrs = ['a']\ntoken = 1",
 		"larger than 1 MiB":                    strings.Repeat("#", 1<<20+1),
@@ -153,7 +155,7 @@ func TestClientTOMLIsReadAsInEveryLibrary(t *testing.T) {
 			if ca, ok := want.TLS.(map[string]any); ok {
 				want.TLS = filepath.Join(home, ca["file"].(string))
 			}
-			if err != nil || !reflect.DeepEqual(got.addresses, want.Addrs) || got.tokens[0] != want.Token || string(got.mode) != want.TLS {
+			if err != nil || !reflect.DeepEqual(got.addresses, want.Addrs) || got.token != want.Token || string(got.mode) != want.TLS {
 				t.Errorf("got %+v, %v", got, err)
 			}
 		})

@@ -48,7 +48,11 @@ func (b *Broker) connect(sl *slot) {
 	target, problem := b.access.refresh()
 	b.do(func(e *engine) {
 		if problem != nil {
-			e.report.log(noCall, slog.LevelWarn, "keeping the previous connection settings", "reason", problem.message)
+			level := slog.LevelWarn
+			if problem.cause == errOtherCluster {
+				level = slog.LevelError
+			}
+			e.report.log(noCall, level, "keeping the previous connection settings", "reason", problem.message)
 		}
 		if !e.stopped {
 			e.configure(target.addresses)
@@ -80,30 +84,25 @@ func (b *Broker) open(sl *slot, t target) (c *connection, g greeting, failure *E
 			return nil, g, newError(ErrNotConnected, "the DNS look-up of %s failed: %v", host, err)
 		}
 	}
-	for _, token := range t.tokens {
-		dialledAt := elapsed()
-		socket, err := dialAny(b.running, ips, port)
-		if err != nil {
-			return nil, g, newError(ErrNotConnected, "cannot connect: %v", rootCause(err))
-		}
-		c = &connection{socket: socket, stream: socket, dialledAt: dialledAt, hasOutput: make(chan struct{}, 1)}
-		c.closed, c.cancel = context.WithCancel(b.running)
-		// Closing the TLS stream instead could block, because that writes an alert.
-		closed := c.closed
-		b.spawn(func() {
-			<-closed.Done()
-			socket.Close()
-		})
-		if g, failure = b.handshake(sl, c, t.tls, host, token); failure == nil {
-			return c, g, nil
-		}
-		if c.close(); failure.Kind != ErrAuth {
-			break
-		}
-		if token == "" && os.Getenv("TICKETING_WITHHELD") != "" {
-			failure = newError(ErrAuth, "the cluster needs a client token (auth_failed), but `ticketing run` removed "+
-				"TICKETING_TOKEN from this job's environment; add --pass-token to that command")
-		}
+	dialledAt := elapsed()
+	socket, err := dialAny(b.running, ips, port)
+	if err != nil {
+		return nil, g, newError(ErrNotConnected, "cannot connect: %v", rootCause(err))
+	}
+	c = &connection{socket: socket, stream: socket, dialledAt: dialledAt, hasOutput: make(chan struct{}, 1)}
+	c.closed, c.cancel = context.WithCancel(b.running)
+	// Closing the TLS stream instead could block, because that writes an alert.
+	closed := c.closed
+	b.spawn(func() {
+		<-closed.Done()
+		socket.Close()
+	})
+	if g, failure = b.handshake(sl, c, t.tls, host, t.token); failure == nil {
+		return c, g, nil
+	}
+	if c.close(); failure.Kind == ErrAuth && t.token == "" && os.Getenv("TICKETING_WITHHELD") != "" {
+		failure = newError(ErrAuth, "the cluster needs a client token (auth_failed), but `ticketing run` removed "+
+			"TICKETING_TOKEN from this job's environment; add --pass-token to that command")
 	}
 	return nil, g, failure
 }
@@ -146,8 +145,8 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 	if g.Banner, err = wire.ParseBanner(line); err != nil {
 		return g, newError(ErrProtocol, "%v; use the node's client port, 5225 by default", err)
 	}
-	if !g.Current {
-		return g, newError(ErrUnsupported, "the node is older than 0.2.0, which this library needs; upgrade it")
+	if !g.Complete {
+		return g, newError(ErrUnsupported, "the node is too old for this library; upgrade the cluster to 1.10 or later")
 	}
 	// The program's start counts too, because testing/synctest sets the date to the year 2000.
 	if date := g.Domain.Date(); min(time.Until(date), date.Sub(started)) > futureDomainMax && !b.settings.futureDomain {

@@ -37,6 +37,8 @@ const (
 	// heartbeat is the longest time between two calls of advance, unless the process is frozen.
 	heartbeat = 250 * time.Millisecond
 	stallMin  = 4 * heartbeat
+	// sleepMin is how far the wall clock must run ahead of the elapsed clock to suggest that the machine has slept.
+	sleepMin = time.Second
 
 	callsMax    = 100_000      // open acquires, and separately open inspections
 	commandsMax = 2 * callsMax // so that every acquire can be cancelled
@@ -45,13 +47,15 @@ const (
 // The engine makes all of a broker's decisions. It reads no clock, opens no socket and never blocks. Its owner
 // serialises all calls, and calls advance before each.
 type engine struct {
-	now    instant
-	wokeAt instant // the end of the last stall
-	timers timers
-	report reporter
-	dial   func(*slot)   // must lead to one call of opened or dialFailed
-	random func() uint64 // for owners and jitter
-	name   string
+	now      instant
+	wokeAt   instant   // the end of the last stall
+	wallZero time.Time // the date at which the elapsed clock read 0, according to the latest noteDate
+	timers   timers
+	report   reporter
+	dial     func(*slot)               // must lead to one call of opened or dialFailed
+	learn    func(addresses ...string) // records addresses of this cluster
+	random   func() uint64             // for owners and jitter
+	name     string
 
 	// standIn is set for the engine of a test's ticket. Its time stands still, and every command succeeds at once.
 	standIn bool
@@ -107,6 +111,19 @@ func (e *engine) advance(now instant) {
 		e.thaw()
 	}
 	e.timers.runDue(e.now)
+}
+
+// noteDate asks the leader about every ticket if the wall clock has jumped ahead, because the machine may have slept
+// while the elapsed clock stood still. Somebody may also have set the clock, so only the answer can lose a ticket.
+func (e *engine) noteDate(date time.Time) {
+	before := e.wallZero
+	if e.wallZero = date.Round(0).Add(-e.now); before.IsZero() || e.wallZero.Sub(before) <= sleepMin {
+		return
+	}
+	e.thaw()
+	for t := range e.tickets {
+		e.verify(t)
+	}
 }
 
 func (e *engine) newID() uint64 { return e.random() | wire.OwnerBit }

@@ -28,8 +28,7 @@ type acquire struct {
 	sentAt  instant
 	number  uint64      // of the latest request among its session's, from 1
 	last    bool        // the wait on the wire reaches the deadline
-	check   *inspection // the leader check for the latest request
-	verdict *inspection // the check that explains the call's error, if it passed
+	check   *inspection // the leader check of a try-acquire that was refused as busy
 
 	roundTrip   time.Duration // of the latest request's session
 	overtimeEnd instant       // see park
@@ -207,20 +206,19 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 		f.Lease = e.markerLease(a)
 	}
 	if f.WaitMS = 0; !a.try() {
-		if a.byContext && a.last && s.ExactWaits {
+		if a.byContext && a.last {
 			// The head of an overloaded queue is always about to leave, and its grant would come too late.
 			// The limit of a half is for a slow handshake, which overstates the round trip.
 			left -= min(min(left/10, grantMargin)+s.roundTrip, left/2)
 		}
-		if left = min(max(left, time.Millisecond), longest); s.ExactWaits {
-			f.WaitMS = uint32((left + time.Millisecond - 1) / time.Millisecond)
-		}
+		left = min(max(left, time.Millisecond), longest)
+		f.WaitMS = uint32((left + time.Millisecond - 1) / time.Millisecond)
 	}
 	f.Owner, f.Wait = e.newID(), wholeSeconds(left)
 	f.First, f.Now = microseconds(a.began), microseconds(e.now)
 	s.acquires[f.Owner] = a
 	if a.last && !a.try() {
-		e.timers.set(&a.timer, a.checkAt())
+		e.timers.set(&a.timer, max(a.deadline, a.sentAt)+a.grace())
 	} else {
 		e.timers.set(&a.timer, e.now+seconds(f.Wait)+replyGrace)
 	}
@@ -456,7 +454,7 @@ func (e *engine) abandon(a *acquire, err *Error) {
 	}
 	if s := a.session; s != nil {
 		c := e.withdraw(a)
-		if due := a.timeoutDue(); a.exact() && !s.ended && due <= e.now && e.now < due+s.patience() {
+		if due := a.timeoutDue(); !a.try() && !s.ended && due <= e.now && e.now < due+s.patience() {
 			e.postpone(c, s, due+s.patience())
 		} else if e.submit(c); a.try() {
 			// The next try-acquire must not mistake this one's unseen grant for another holder.

@@ -21,6 +21,7 @@ func TestABoundedWaitEndsOnTimeAndTellsAHeldKeyFromAnOutage(t *testing.T) {
 			for _, silent := range []bool{false, true} {
 				t.Run(fmt.Sprint(wait, byContext, silent), func(t *testing.T) {
 					m := newModel(t, 1)
+					m.prompt = true
 					m.held("key")
 					a := m.lockWithin("key", wait, byContext)
 					m.run(max(wait-600*time.Millisecond, 0))
@@ -30,11 +31,15 @@ func TestABoundedWaitEndsOnTimeAndTellsAHeldKeyFromAnOutage(t *testing.T) {
 					for !isClosed(a.done) {
 						m.step()
 					}
+					var early time.Duration
+					if byContext && !silent {
+						early = grantMargin // The request leaves the queue in time for a grant to be used.
+					}
 					allowed := slack
 					if silent && !byContext {
 						allowed += checkTimeout
 					}
-					if late := m.now - a.deadline; late < 0 || late > allowed || a.err.Kind != ErrTimeout || a.err.Unavailable != silent {
+					if late := m.now - a.deadline; late < -early || late > allowed || a.err.Kind != ErrTimeout || a.err.Unavailable != silent {
 						t.Errorf("%v after the deadline: %#v", late, a.err)
 					}
 				})
@@ -47,9 +52,6 @@ func TestAWaiterThatWakesAfterItsDeadlineReportsNoOutage(t *testing.T) {
 	m := newModel(t, 1)
 	m.held("key", Lease(time.Minute))
 	a := m.lockWithin("key", 100*time.Millisecond, false)
-	for a.check == nil {
-		m.step()
-	}
 	m.pipes[0].toNode, m.pipes[0].session.output = append(m.pipes[0].toNode, m.pipes[0].session.output...), nil
 	m.frozen = m.now + 6*time.Second
 	if m.run(7 * time.Second); !errors.Is(a.err, ErrTimeout) || a.err.Unavailable {

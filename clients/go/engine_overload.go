@@ -37,7 +37,7 @@ type overload struct {
 
 // serves reports whether a session has just proved that its node leads a majority.
 func (e *engine) serves(s *session) bool {
-	return s != nil && s.ExactWaits && e.leads(s) && e.now < s.servedAt+s.patience()
+	return s != nil && e.leads(s) && e.now < s.servedAt+s.patience()
 }
 
 // provesMajority reports whether only a leader with a majority can have sent a reply.
@@ -47,7 +47,7 @@ func (s *session) provesMajority(r *wire.Reply) bool {
 		return wire.ValidToken(r.ID)
 	case wire.Timeout:
 		a := s.acquires[r.ID]
-		return a != nil && a.exact() || s.postponed[r.ID] != nil
+		return a != nil && !a.try() || s.postponed[r.ID] != nil
 	}
 	return r.Op == wire.Granted || r.Op == wire.Permit || r.Op == wire.Extended || r.Op == wire.Inspected
 }
@@ -129,7 +129,7 @@ func (e *engine) throttle(a *acquire, s *session) {
 
 // countUnread follows each request that has passed the send window.
 func (e *engine) countUnread(s *session, key string) {
-	if !s.ExactWaits || len(s.acquires) <= probeEvery {
+	if len(s.acquires) <= probeEvery {
 		return
 	}
 	if s.unread++; s.unread%probeEvery == 0 {

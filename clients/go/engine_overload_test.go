@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// newRush returns a connected model with exact waits and no random delays, and the ticket of "key".
+// newRush returns a connected model with no random delays, and the ticket of "key".
 func newRush(t *testing.T) (*model, *Ticket) {
 	m := newModel(t, 2)
 	m.prompt = true

@@ -16,6 +16,7 @@ const (
 	backoffMax    = 3200 * time.Millisecond
 	stableSession = time.Second // a shorter session does not reset the back-off
 	fastHunts     = 20
+	slowHunts     = 5 // later ones pause as long as a reconnect does in an outage
 )
 
 // The pool is the part of the engine that keeps connections open.
@@ -27,6 +28,8 @@ type pool struct {
 	refusal   *Error            // set while the cluster refuses this broker
 	huntTimer timer
 	hunts     int
+	huntedFor string // the leader that was named last
+	redialled bool   // the hunt has closed a session
 }
 
 // A slot keeps one connection to an address.
@@ -102,9 +105,12 @@ func (e *engine) redialLater(sl *slot) {
 	}
 	if !sl.removed {
 		sl.backoff = min(max(2*sl.backoff, backoffMin), backoffMax)
-		jitter := time.Duration(e.random() % uint64(sl.backoff/4))
-		e.timers.set(&sl.retry, e.now+sl.backoff-jitter)
+		e.timers.set(&sl.retry, e.now+e.jittered(sl.backoff))
 	}
+}
+
+func (e *engine) jittered(pause time.Duration) time.Duration {
+	return pause - time.Duration(e.random()%uint64(pause/4))
 }
 
 // dialHint connects to a leader that a session named, if that is safe.
@@ -158,6 +164,7 @@ func (e *engine) opened(sl *slot, g greeting, l link) *session {
 	}
 	sl.balanced = sl.balanced || sl.node != "" && sl.node != g.Node
 	sl.node = g.Node
+	e.learn(g.Node)
 	s := e.newSession(sl, g, l)
 	sl.session = s
 	failure := e.failures[sl.address]
@@ -192,7 +199,11 @@ func (e *engine) dialFailed(sl *slot, err *Error) {
 
 func (e *engine) noteFailure(address string, err *Error) {
 	if last := e.failures[address]; last == nil || last.Kind != err.Kind {
-		e.report.log(noCall, slog.LevelWarn, "a node is unavailable; the broker keeps trying", "address", address, "reason", err.message)
+		level := slog.LevelWarn
+		if e.redialled { // Redials keep reaching the same stopped nodes throughout an outage.
+			level = slog.LevelInfo
+		}
+		e.report.log(noCall, level, "a node is unavailable; the broker keeps trying", "address", address, "reason", err.message)
 	}
 	e.failures[address] = err
 }
@@ -265,13 +276,15 @@ func (e *engine) describeFailures() string {
 func (e *engine) planHunt() {
 	switch {
 	case e.current != nil:
-		e.hunts = 0
+		e.hunts, e.redialled = 0, false
 		e.timers.stop(&e.huntTimer)
 	case e.huntTimer.running():
 	case e.hunts < fastHunts:
 		e.timers.set(&e.huntTimer, e.now+50*time.Millisecond)
-	default:
+	case e.hunts < fastHunts+slowHunts:
 		e.timers.set(&e.huntTimer, e.now+time.Second)
+	default:
+		e.timers.set(&e.huntTimer, e.now+e.jittered(backoffMax))
 	}
 }
 
@@ -284,6 +297,7 @@ func (e *engine) hunt() {
 		// A leader without a domain has restarted. If it cannot rejoin, it will never name its successor.
 		mayLead := s.Node == e.leader && s.Domain.Name != ""
 		if mayBeBalancer && sl.session == s && !mayLead && len(s.acquires)+len(s.commands) == 0 {
+			e.redialled = true
 			e.end(s, nil)
 			sl.backoff = 0 // The session might have lasted.
 			e.redial(sl)

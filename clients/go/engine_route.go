@@ -40,6 +40,11 @@ func (e *engine) hear(s *session, leader string, first bool) {
 		return
 	}
 	s.leader, s.heardAt, e.named = leader, e.now, true
+	e.learn(leader)
+	if !first || leader != e.huntedFor { // News is worth fast redials, even if the previous leader was elected again.
+		e.huntedFor, e.hunts = leader, 0
+		e.timers.stop(&e.huntTimer)
+	}
 	// A node that has just come back may remember an old leader. The right one will speak for itself.
 	if hearsay := first && leader != s.Node; !hearsay || e.current == nil {
 		e.setLeader(leader)

@@ -112,10 +112,7 @@ func (e *engine) newSession(sl *slot, g greeting, l link) *session {
 	e.timers.set(&s.silence, e.now+doubtAfter)
 	e.sessions = append(e.sessions, s)
 	e.report.event(noCall, nil, Event{Kind: EventSessionOpened, Detail: sl.address})
-	hello := wire.AppendHello(nil, e.name)
-	if s.QueueFull {
-		hello = wire.AppendReadsQueueFull(hello)
-	}
+	hello := wire.AppendReadsQueueFull(wire.AppendHello(nil, e.name))
 	e.write(s, wire.AppendClockSample(hello, microseconds(e.now)))
 	return s
 }

@@ -3,8 +3,11 @@ package ticketing
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
+
+	"ticketing/internal/wire"
 )
 
 // holding is the part of a Ticket that belongs to the engine.
@@ -52,10 +55,13 @@ func (e *engine) tend(t *Ticket) {
 	end := t.leaseEnd()
 	if e.now >= end {
 		switch t.expired = true; {
+		case t.renewUntil == t.since:
+			e.lose(t, fmt.Sprintf("it ran out after %.0f s, because AutoExtend is off; turn that on, or use a longer Lease",
+				(end-t.since).Seconds()))
 		case !t.autoExtend:
 			e.lose(t, "it expired")
 		case end >= t.renewUntil && len(t.extensions) == 0:
-			e.lose(t, "it expired after the limit of AutoExtendFor")
+			e.lose(t, "the client stopped extending it at your AutoExtendFor limit; raise that limit, or shorten the work")
 		default:
 			e.lose(t, "no extension was confirmed in time")
 		}
@@ -71,6 +77,30 @@ func (e *engine) tend(t *Ticket) {
 		// It needs no deadline, because the end of the lease stops it.
 		e.submit(e.newExtension(t.context.values, t, t.lease, never))
 	}
+}
+
+// verify asks the leader at once whether a ticket is still held. An extension restarts the whole lease, so a ticket
+// that should run out is only inspected.
+func (e *engine) verify(t *Ticket) {
+	if !t.held() || e.closing {
+		return
+	}
+	if t.autoExtend && e.now < t.renewUntil {
+		e.submit(e.newExtension(t.context.values, t, t.lease, never))
+		return
+	}
+	end := t.leaseEnd()
+	q := e.inspect(t.Key(), wire.AtOnce, t.token, end-e.now)
+	q.then = append(q.then, func() {
+		switch {
+		case q.value == nil || !t.held():
+		case len(q.value.Holders) == 0:
+			e.lose(t, notHeld)
+		case t.leaseEnd() == end: // Otherwise the caller has extended it meanwhile.
+			t.end.Store(int64(min(end, q.sentAt+certain(q.value.Holders[0].LeaseLeft))))
+			e.tend(t)
+		}
+	})
 }
 
 func (e *engine) newExtension(values context.Context, t *Ticket, lease uint16, deadline instant) *command {

@@ -157,15 +157,12 @@ func (b *Broker) explainTimeout(a *acquire) {
 		return
 	}
 	var asked []*inspection
-	if a.verdict != nil {
-		asked = append(asked, a.verdict) // It has inspected the first key.
-	}
 	var tooLate <-chan time.Time
 	b.do(func(e *engine) {
 		if a.byContext {
 			tooLate = time.After(max(a.deadline-e.now, 0) + holderTimeout)
 		}
-		for _, key := range r.frame.Keys[len(asked):] {
+		for _, key := range r.frame.Keys {
 			if q := e.explain(key, a.began); q != nil {
 				asked = append(asked, q)
 			}

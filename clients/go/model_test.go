@@ -25,7 +25,6 @@ type model struct {
 	delay time.Duration // of everything that a node sends
 
 	prompt bool         // no bytes are delayed
-	exact  bool         // the nodes accept waits in milliseconds
 	frames map[byte]int // how many they have read, by opcode
 
 	dials   []*slot
@@ -71,13 +70,14 @@ var modelNodes = []string{"a:1", "b:1", "c:1"}
 
 const modelStep = 20 * time.Millisecond
 
-// newModel gives the nodes exact waits if the seed is even.
 func newModel(t *testing.T, seed uint64) *model {
 	m := &model{
 		T: t, random: rand.New(rand.NewPCG(seed, 1)), now: time.Hour, leader: modelNodes[0],
-		grants: map[string]*modelGrant{}, revoked: map[uint64]bool{}, exact: seed%2 == 0, frames: map[byte]int{},
+		grants: map[string]*modelGrant{}, revoked: map[uint64]bool{}, frames: map[byte]int{},
 	}
-	m.broker.engine = engine{random: m.random.Uint64, dial: func(sl *slot) { m.dials = append(m.dials, sl) }}
+	m.broker.engine = engine{
+		random: m.random.Uint64, dial: func(sl *slot) { m.dials = append(m.dials, sl) }, learn: func(...string) {},
+	}
 	m.broker.engine.start(m.now, modelNodes)
 	return m
 }
@@ -111,7 +111,7 @@ func (m *model) step() {
 	for _, sl := range slices.Clone(m.dials) {
 		m.dials = m.dials[1:]
 		p := &pipe{node: sl.address, drained: true}
-		banner := wire.Banner{Node: p.node, ExactWaits: m.exact, Domain: wire.Domain{Name: "1.0", FirstToken: 1}}
+		banner := wire.Banner{Node: p.node, Domain: wire.Domain{Name: "1.0", FirstToken: 1}}
 		if p.session = e.opened(sl, greeting{Banner: banner, leader: m.leader, roundTrip: m.delay}, p); p.session != nil {
 			m.pipes = append(m.pipes, p)
 		}
@@ -152,7 +152,7 @@ func (m *model) stepNodes() {
 			p.toClient = append(p.toClient, '\n')
 		}
 		for len(p.toNode) > 0 && !p.closed && (m.prompt || m.random.IntN(8) > 0) {
-			header := map[byte]int{'W': 31, 'X': 11, 'R': 9, 'C': 9, 'H': 1, 'I': 25}[p.toNode[0]]
+			header := map[byte]int{'W': 31, 'X': 11, 'R': 9, 'C': 9, 'H': 1, 'F': 1, 'I': 25}[p.toNode[0]]
 			key, rest, _ := bytes.Cut(p.toNode[header:], []byte{'\n'})
 			m.serve(p, p.toNode[:header], string(key))
 			p.toNode = rest
@@ -182,7 +182,7 @@ func (m *model) serve(p *pipe, header []byte, key string) {
 	duration := func(at int) time.Duration { return seconds(binary.BigEndian.Uint16(header[at:])) }
 	m.frames[header[0]]++
 	switch op := header[0]; {
-	case op == 'H' || key == "-":
+	case op == 'H' || op == 'F' || key == "-":
 	case op == 'W':
 		wait := duration(1)
 		key, ms, exact := strings.Cut(key, "\rw")
@@ -190,6 +190,12 @@ func (m *model) serve(p *pipe, header []byte, key string) {
 			wait, _ = time.ParseDuration(ms + "ms")
 		}
 		m.queue = append(m.queue, modelWaiter{p, key, binary.BigEndian.Uint64(header[5:]), duration(3), m.now, m.now + wait})
+	case op == 'I' && p.node == m.leader && binary.BigEndian.Uint64(header[17:]) != 0:
+		state := key + "\r1\r0\r0\r"
+		if g := m.grants[key]; g != nil {
+			state = fmt.Sprintf("%s\r1\r1\r0\r\r%d\r0\r%d\r60\r0\r0\rname\r\r", key, g.token, (g.end - m.now).Milliseconds())
+		}
+		p.reply('S', binary.BigEndian.Uint64(header[1:]), state)
 	case op == 'I' && p.node == m.leader:
 		p.reply('B', binary.BigEndian.Uint64(header[1:]), key) // This passes a leader check.
 	case op == 'I':

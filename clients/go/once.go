@@ -3,6 +3,7 @@ package ticketing
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"time"
 
 	"ticketing/internal/wire"
@@ -22,7 +23,8 @@ const oncePause = 100 * time.Millisecond
 // hold exclude each other.
 //
 // The work's context ends when the lease is lost or when ctx ends. After a run, the error is that of work, joined with
-// [ErrLeaseLost] if the lease is known to be lost. A failed release is no error.
+// [ErrLeaseLost] if the lease is known to be lost. Once then waits up to 5 s for the release of the job's key, so that
+// a process that is frozen next does not cost the following run. A failed release is only logged.
 //
 // [Lease], [AutoExtend], [AutoExtendFor] and [Note] apply to the job's key. An option that would wait or share the key
 // fails with [ErrInvalidInput], as a bad key or hold does.
@@ -43,14 +45,18 @@ func (b *Broker) Once(
 			return false, err
 		}
 	}
-	// The result of Do would include a closed broker's refusal to release.
-	_ = t.Do(ctx, func(ctx context.Context, t *Ticket) error {
+	released := t.Do(ctx, func(ctx context.Context, t *Ticket) error {
 		err = work(ctx, t)
 		if lost := t.Err(); lost != nil && !errors.Is(err, lost) {
 			err = errors.Join(err, lost)
 		}
 		return nil
 	})
+	if released != nil && !errors.Is(err, released) && !errors.Is(released, ErrClosed) {
+		b.do(func(e *engine) {
+			e.report.log(valuesOf(ctx), slog.LevelWarn, "cannot release a job's key", "key", key, "reason", released.Error())
+		})
+	}
 	return true, err
 }
 
@@ -65,7 +71,7 @@ func (b *Broker) onceRequests(
 	case job.wait != 0 || job.frame.Limit != 0 || job.maxWaiting != nil || job.budget != 0 || !job.unconfirmed:
 		err = invalid("option", "for Once", "Lease, AutoExtend, AutoExtendFor or Note, because Once neither waits nor shares")
 	default:
-		job.insistUntil = start + hold/2
+		job.insistUntil, job.unconfirmed = start+hold/2, false
 		marker = request{broker: b, insistUntil: job.insistUntil, markerEnd: start + hold}
 		marker.frame.Keys = []string{markerOf(key)}
 	}

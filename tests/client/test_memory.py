@@ -30,7 +30,7 @@ def client_bytes():
     return sum(statistic.size for statistic in statistics)
 
 
-async def use_new_keys(server, broker, first, count):
+async def use_new_keys(server, broker, clock, first, count):
     async def work(number):
         async with await broker.acquire(f"key-{number}", 5, 30, 0, auto_extend=True) as ticket:
             if number % 5 == 0:
@@ -47,6 +47,8 @@ async def use_new_keys(server, broker, first, count):
     for number in range(first, first + count, 25):
         await asyncio.gather(*[work(number + offset) for offset in range(25)])
         server.keep_alive()
+    await clock.jump(1)
+    await work(1)  # The next timeout drops the inspections that earlier ones shared.
     assert await broker.settled(5)
     await run_pending()
     server.log.clear()
@@ -54,17 +56,17 @@ async def use_new_keys(server, broker, first, count):
 
 
 @pytest.mark.costly
-async def test_memory_does_not_grow_with_new_keys(new_server, new_broker):
+async def test_memory_does_not_grow_with_new_keys(new_server, new_broker, clock):
     server = await new_server()
     FakeLockTable(server)
     broker = new_broker(server)
-    await use_new_keys(server, broker, 0, 500)
+    await use_new_keys(server, broker, clock, 0, 500)
     before = objects()
     tracemalloc.start()
     try:
-        await use_new_keys(server, broker, 500, 500)
+        await use_new_keys(server, broker, clock, 500, 500)
         allocated = client_bytes()
-        await use_new_keys(server, broker, 1000, 2000)
+        await use_new_keys(server, broker, clock, 1000, 2000)
         # A session remembers a bounded number of cancelled owner IDs.
         assert client_bytes() - allocated < 2000 // 5 * 400 + 10_000
     finally:

@@ -24,13 +24,11 @@ func (d Domain) Date() time.Time {
 
 // Banner is a node's opening line.
 type Banner struct {
-	Domain  Domain
-	Node    string // the node's own client address
-	Nonce   string
-	Current bool // the node has every feature of version 0.2.0
+	Domain Domain
+	Node   string // the node's own client address
+	Nonce  string
 
-	ExactWaits bool // the node accepts Acquire.WaitMS
-	QueueFull  bool // the node accepts AppendReadsQueueFull
+	Complete   bool // the node supports every frame and option that this library sends
 	Leaderless bool // the node has known no serving leader for 2 s
 }
 
@@ -60,8 +58,8 @@ func ParseBanner(line string) (Banner, error) {
 		}
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
-	b.Current = has["x"] && has["w"] && has["r"] && has["i"]
-	b.ExactWaits, b.QueueFull, b.Leaderless = has["m"], has["f"], has["o"]
+	b.Complete = has["x"] && has["w"] && has["r"] && has["i"] && has["m"] && has["f"]
+	b.Leaderless = has["o"]
 	return b, nil
 }
 
