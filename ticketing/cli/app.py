@@ -51,7 +51,7 @@ SECTIONS = {
         "node": "Start, stop, restart and replace nodes.",
         "resize": "Grow to five nodes or shrink to three, keeping all locks.",
         "form": "Recover a cluster that has lost its majority.",
-        "config": "Check, show, change, push and rebuild configuration files.",
+        "config": "Check, change, push and pull configuration files.",
         "context": "Name clusters, and choose the current one.",
         "token": "Add, limit, rotate and remove tokens.",
         "cert": "Show and rotate certificates and the CA.",

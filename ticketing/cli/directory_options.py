@@ -25,6 +25,13 @@ Dir = Annotated[
 Finish = Annotated[
     bool, typer.Option("--finish", help="Applications have the new file: complete the paused rotation.")
 ]
+FilesOnly = Annotated[
+    bool,
+    typer.Option(
+        "--files-only",
+        help="Only edit the files, for delivery by other means. An outdated copy then revives revoked credentials.",
+    ),
+]
 NoPause = Annotated[
     bool,
     typer.Option(

@@ -131,7 +131,7 @@ def load_node(
     if not tokens and any(token.kind == CLIENT for token in named):
         file.problem(
             "secrets.client_tokens",
-            f"is empty, so an older version would ignore {tokens_path(path).name} and admit any client;"
+            f"is empty, so the node would admit any client once {tokens_path(path).name} has no client token;"
             " list one token with full rights",
         )
     tls = _tls(file, model, nodes, external=is_external(text or stored), on_host=on_host)

@@ -1,7 +1,6 @@
 """Load and validate a node's named tokens.
 
-They have their own file, and `node.toml` does not refer to it. A version without named tokens therefore still
-starts from the same directory, and it rejects these tokens instead of giving them full rights.
+They have their own file beside `node.toml`, which does not refer to it.
 """
 
 from __future__ import annotations

@@ -133,9 +133,9 @@ def prepare(
         raise config_error(f"cannot write: {reason(error)}", file=Path(error.filename or target)) from None
 
 
-def copy_tokens(cluster: ClusterDirectory, source: LoadedNode, target: Path) -> None:
-    """Give the node directory `target` the client and admin tokens of `source`, and last their revision."""
-    for kind in ("client", "admin"):
+def copy_secrets(cluster: ClusterDirectory, source: LoadedNode, target: Path) -> None:
+    """Give the node directory `target` the tokens and peer secrets of `source`, and last their revision."""
+    for kind in ("peer", "client", "admin"):
         cluster.commit(set_secrets(load_node(target), kind, secrets_of(source, kind)))
     cluster.commit({target / TOKENS_FILE: tokens_content(source.file)})
     if (revision := read_revision(read_text(source.file)))[0]:
@@ -144,8 +144,7 @@ def copy_tokens(cluster: ClusterDirectory, source: LoadedNode, target: Path) -> 
 
 def refresh_credentials(cluster: ClusterDirectory, source: LoadedNode, target: Path) -> None:
     """Bring a prepared directory up to date, so that resuming cannot revive a revoked credential."""
-    cluster.commit(set_secrets(load_node(target), "peer", secrets_of(source, "peer")))
-    copy_tokens(cluster, source, target)
+    copy_secrets(cluster, source, target)
     if source.external_certificate:
         cluster.commit({load_node(target).tls.ca: read_bytes(source.tls.ca)})
     elif _needs_certificate(cluster.root, source):

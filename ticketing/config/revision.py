@@ -1,4 +1,4 @@
-"""The token revision: a number in `node.toml` that rises with each change of the client and admin tokens.
+"""The token revision: a number in `node.toml` that rises with each change of the tokens, peer secrets or CAs.
 
 Nodes compare revisions to learn that they have missed a change. The number is in a comment, because released
 versions reject unknown keys, and in `node.toml`, so that every copy of a node's files has it.
@@ -13,7 +13,7 @@ _LINE = re.compile(r"(?<![^\r\n\ufeff])# Token revision: ([0-9]{1,18}) ([0-9a-f]
 
 
 def read_revision(text: str) -> tuple[int, str]:
-    """Return the revision in a `node.toml` and the digest of the tokens that it was given to, or 0 and ""."""
+    """Return the revision in a `node.toml` and the digest of the credentials that it was given to, or 0 and ""."""
     return max(((int(number), digest) for number, digest in _LINE.findall(text)), default=(0, ""))
 
 

@@ -1,4 +1,4 @@
-"""Say what a change of a setting will cost, or cannot undo. These are warnings, so that scripts keep working."""
+"""Say what a change of a setting will cost, or cannot undo."""
 
 from __future__ import annotations
 
@@ -36,6 +36,16 @@ def costs(
         *_other_costs(key, old, new, platform),
     ):
         yield cost + "; to go back, " + restoring(key, before) + " before the nodes next start"
+
+
+def lost_history(old: LoadedNode, new: LoadedNode) -> str:
+    """Say what history a change deletes, if any."""
+    before, after = old.model.history, new.model.history
+    if before.enabled and not after.enabled:
+        return "each node deletes its history of grants for good when it starts"
+    if before.enabled and (after.max_mib < before.max_mib or after.max_age_hours < before.max_age_hours):
+        return "each node deletes the history beyond the new limit for good"
+    return ""
 
 
 def _lost_locks(key: str, old: LoadedNode, new: LoadedNode, *, mostly_stopped: bool) -> Iterator[str]:
@@ -77,13 +87,8 @@ def _other_costs(key: str, old: LoadedNode, new: LoadedNode, platform: Platform)
             f"an election can now take {after.raft.election_timeout_max_ms / 1000:g} s after a leader's crash or a"
             " start of all nodes; no lock is granted meanwhile, and a holder whose lease is shorter loses its lock"
         )
-    if before.history.enabled and not after.history.enabled:
-        yield "each node deletes its history of grants for good when it starts"
-    if (
-        after.history.max_mib < before.history.max_mib
-        or after.history.max_age_hours < before.history.max_age_hours
-    ):
-        yield "each node deletes the history beyond the new limit for good"
+    if loss := lost_history(old, new):
+        yield loss
     if key.startswith("clock.") and after.clock.chronyc and not new.settings.node.standalone:
         # Another host may have a program that this machine lacks.
         missing = platform is Platform.LOCAL and shutil.which(after.clock.chronyc) is None

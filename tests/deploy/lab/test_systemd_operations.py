@@ -68,7 +68,8 @@ def test_rotations_lose_no_lock_and_revoke_the_old_credentials(operator):
             operator.shell("rm -rf before; cp -r ticketing-cluster before")
             files = [(node / name).read_bytes() for name in ("node.toml", "tls/node.key")]
             for line in commands("credentials", title):
-                operator.shell(line.command)
+                # The client is still connected with the old token, so the command would ask.
+                operator.shell(line.command.replace("--finish", "--finish --yes"))
                 operator.fencing_token()
             assert files != [(node / name).read_bytes() for name in ("node.toml", "tls/node.key")]
             if title in revoked:

@@ -43,6 +43,7 @@ def test_show_reports_an_unusable_certificate(hosts, tmp_path, damage):
 
 
 def test_renew_replaces_the_key_and_keeps_the_names(hosts):
+    hosts.run("config push")  # The first command gives the files a revision.
     before, names = hosts.files(), hosts.run("cert show")["certificates"][2]["names"]
     (row,) = hosts.run("cert renew --node 2")["renewed"]
     assert (row["place"], row["names"], row["reload"]) == ("node-2", names, "reloaded")
@@ -125,19 +126,20 @@ def test_manual_ca_steps_run_only_in_order(make_hosts):
     hosts = make_hosts("manual")
     (old,) = hosts.running["node-1"].cas
     hosts.refuses("cert use-ca --yes", 2)
-    name = hosts.run("cert add-ca")["authority"]
-    again = hosts.run("cert add-ca")
+    name = hosts.run("cert add-ca", 9)["authority"]
+    again = hosts.run("cert add-ca", 9)
     assert (again["authority"], again["changed"]) == (name, [])
     hosts.refuses("cert use-ca --yes", 9)
     hosts.copy_by_hand()
     hosts.refuses("cert remove-ca --yes", 2)  # It would remove the new CA.
     hosts.refuses("cert use-ca", 2)  # Not confirmed.
-    assert [hosts.run("cert use-ca --yes")["authority"] for _ in range(2)] == [name, name]
+    assert [hosts.run("cert use-ca --yes", 9)["authority"] for _ in range(2)] == [name, name]
     hosts.refuses("cert add-ca", 2)
     hosts.refuses("cert remove-ca --yes", 9)
     hosts.copy_by_hand()
-    hosts.run("cert remove-ca --yes")
+    hosts.run("cert remove-ca --yes", 9)
     hosts.copy_by_hand()
+    hosts.run("cert remove-ca --yes")
     hosts.refuses("cert remove-ca --yes", 10)
     assert_only_a_new_ca(hosts, old)
 

@@ -15,14 +15,15 @@ from tests.support.client_steps import slow_name_server
 from tests.support.fake_admin import FakeAdmin, Reply, Request, error, node_status
 from tests.support.threaded_server import ThreadedServer
 from tests.support.tls_files import HOST, INVALID, NOT_STRICT, VALID, write_tls_files
+from ticketing.admin.client import AdminAccess, diagnose_replies
 from ticketing.admin.client import Reply as NodeReply
-from ticketing.admin.client import diagnose_replies
 from ticketing.admin.errors import AdminError
 from ticketing.admin.finding import Finding, failed
 from ticketing.client.net.reasons import CHECK_PORT
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
-from ticketing.inputs.client_file import Access
+from ticketing.inputs.client_file import Access, read_admin_file
+from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.port_probe import Probe, probe
 from ticketing.server.net.tls import server_context
@@ -164,8 +165,9 @@ def test_removed_token_is_reported_until_the_node_has_its_files(make_hosts, kind
     hosts = make_hosts("manual")
 
     def found():
-        status = node_status(1, process={"loaded": hosts.running["node-1"].fingerprints})
-        return list(checks.removed_secrets([load_node(hosts.root / "node-1")], replies(status)))
+        answers = list(hosts._statuses(AdminAccess.of(read_admin_file(hosts.root / "admin.toml"))))
+        findings = token_standing(hosts.root, [load_node(hosts.root / "node-1")], answers)
+        return [finding for finding in findings if finding.level == "fault"]
 
     named = {"named": "--name team", "read-only": "--name team --read-only"}.get(kind)
     added = hosts.run(f"token add {named or f'--kind {kind}'}", None)["fingerprint"]
@@ -173,7 +175,7 @@ def test_removed_token_is_reported_until_the_node_has_its_files(make_hosts, kind
     hosts.copy_by_hand()
     hosts.run(f"token remove --yes {'team' if named else f'{added} --kind {kind}'}", None)
     (finding,) = found()
-    assert (finding.subject, finding.level) == ("node-1", "warning")
+    assert (finding.subject, finding.level) == ("node-1", "fault")
     assert added in finding.problem
     assert "config push" in str(finding.remedy)
     hosts.copy_by_hand()

@@ -14,6 +14,7 @@ scenario = Scenarios(
         "node replace": {"place", "state"},
         "doctor": {"findings", "ok"},
         "config push": {"dry_run", "nodes"},
+        "config pull": {"files", "skipped"},
         "token rotate": {"kind", "state", "fingerprint", "file"},
         "cert rotate": {"kind", "state", "fingerprint", "file"},
         "token list": {"kind", "tokens"},
@@ -52,6 +53,8 @@ register("config push", 0, mode="ssh")
 register("config push", 0)
 register("config push", 2, mode="manual")
 register("config push", 9, mode="ssh", reload_fails=True)
+register("config pull", 0, "--yes", mode="ssh")
+register("config pull", 2)
 register("node replace", 0, "--node 2 --yes")
 register("node replace", 1, "--node 2 --undo")
 register("node replace", 2, "--node 7")
@@ -60,7 +63,7 @@ register("doctor", 2, "--config nowhere")
 register("token list", 0, "--config ticketing-cluster/client.toml")
 register("token list", 2, "--dir nowhere")
 register("token use", 0, "{fingerprint}", "token add")
-register("token use", 9, "{fingerprint}", "token add", mode="manual")
+register("token use", 9, "{fingerprint}", "token add --files-only", mode="manual")
 register("token remove", 10, "--old --yes")
 register("cert show", 0)
 register("cert show", 9, "--check --days 9999")

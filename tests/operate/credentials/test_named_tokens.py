@@ -73,6 +73,17 @@ def test_mistakes_change_nothing(hosts):
         hosts.refuses(f"token {command}", 2)
 
 
+def test_named_tokens_need_one_with_full_rights(hosts):
+    hosts.run(ADD)
+    for name in NODES:
+        set_values(hosts.root / name / "node.toml", {"secrets.client_tokens": []})
+    hosts.run("config check ticketing-cluster", 2)
+    assert "would admit any client" in hosts.output
+    for name in NODES:
+        (hosts.root / name / "node.tokens.toml").unlink()
+    hosts.refuses(f"{ADD} --files-only", 2)
+
+
 def test_client_file_with_a_limited_token_is_not_switched_to_a_full_one(hosts):
     hosts.run(ADD)
     set_values(hosts.root / "client.toml", {"token": exported_secret(hosts.root, "billing")})
@@ -103,19 +114,19 @@ def test_push_revokes_the_tokens_of_a_deleted_file(make_hosts):
 
 def test_rotation_exports_only_a_loaded_secret_and_can_be_cancelled(make_hosts):
     hosts = make_hosts("manual", tls=False)
-    hosts.run(ADD)
+    hosts.run(ADD, 9)
     hosts.copy_by_hand()
     old = exported_secret(hosts.root, "billing")
     hosts.run("token rotate --name billing", 9)
     hosts.run("token export")
     assert_works(hosts)
     hosts.copy_by_hand()
-    paused = hosts.run("token rotate --name billing --finish")
+    paused = hosts.run("token rotate --name billing --finish", 9)
     assert paused["state"] == "waiting"
     assert exported_secret(hosts.root, "billing") != old
     (finding,) = checks.unfinished_operations(hosts.root)
     assert "token rotate --name billing" in str(finding.remedy)
-    hosts.run(f"token remove {paused['fingerprint']} --yes")
+    hosts.run(f"token remove {paused['fingerprint']} --yes --files-only")
     assert exported_secret(hosts.root, "billing") == old
     assert hosts.run("token rotate --name billing --finish")["state"] == "idle"
 

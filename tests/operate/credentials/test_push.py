@@ -18,7 +18,7 @@ def hosts(make_hosts):
 
 
 def test_dry_run_lists_what_a_push_sends(hosts):
-    hosts.run("cert renew --node 2")
+    hosts.run("cert renew --node 2 --files-only")
     before = hosts.files()
     planned = [row["changed"] for row in hosts.run("config push --dry-run")["nodes"]]
     assert planned == [[], ["tls/node.pem", "tls/node.key"], []]
@@ -39,10 +39,17 @@ def test_push_names_the_changes_that_need_a_restart(hosts):
 
 
 def test_unreachable_host_stops_the_push_before_any_write(hosts):
-    hosts.run("token add")
+    hosts.run("token add --files-only")
     hosts.ssh_down.add("c.example")
     hosts.refuses("config push", 1)
     assert hosts.run("config push --node 1")["nodes"][0]["reload"] == "reloaded"
+
+
+def test_push_that_skips_a_host_fails(hosts):
+    set_values(hosts.root / "admin.toml", {"nodes[3].ssh": ""})
+    pushed = hosts.run("config push", 9)
+    assert ([row["reload"] for row in pushed["nodes"]], pushed["skipped"]) == (["reloaded"] * 2, ["node-3"])
+    hosts.run("config push --node 1")
 
 
 def test_edit_on_a_host_is_overwritten_only_with_force(hosts):
@@ -129,7 +136,7 @@ def test_lost_cluster_directory_is_rebuilt_from_the_hosts(make_hosts):
 
 def test_rebuild_after_a_change_of_tokens_accepts_the_hosts_files(make_hosts):
     hosts = make_hosts("manual")
-    hosts.run("token add --name billing")
+    hosts.run("token add --name billing --files-only")
     hosts.copy_by_hand()
     (hosts.root / "admin.toml").unlink()
     hosts.run("config rebuild --ssh-user root")

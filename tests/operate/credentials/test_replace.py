@@ -238,7 +238,7 @@ def test_push_spares_the_host_of_a_replacement_at_the_same_address(pushed):
     shutil.rmtree(pushed.directories["node-2"])
     del pushed.running["node-2"]
     pushed.run(f"{REPLACE} --no-wait")
-    pushed.run("config push")
+    assert pushed.run("config push", 9)["skipped"] == ["node-2"]
     assert own_generation(pushed.remote / "b.example/node-2") > 0
 
 

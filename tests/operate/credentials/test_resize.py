@@ -7,7 +7,6 @@ import pytest
 import yaml
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.admin.errors import AdminError
 from ticketing.config.credentials.certificate_files import host_names
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
@@ -101,10 +100,6 @@ def test_refusals_change_nothing(hosts):
     del hosts.running["node-3"]
     hosts.refuses(GROW, 1)
     hosts.load("node-3")
-    hosts.leader.error = AdminError("not_found", "no such route")
-    hosts.refuses(GROW, 1)
-    assert "upgrade" in hosts.output
-    hosts.leader.error = None
     (hosts.root / "ca/ca.key").unlink()
     hosts.refuses(GROW, 2)
     assert hosts.leader.resize is None

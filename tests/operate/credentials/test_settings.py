@@ -102,14 +102,30 @@ def test_a_node_directory_stands_for_its_cluster_unless_it_is_alone(hosts):
 
 
 def test_hosts_without_ssh_are_named(make_hosts):
-    assert make_hosts("manual").run("config set limits.keys 500")["undelivered"] == list(NODES)
+    hosts = make_hosts("manual")
+    for option, code in (("", 9), ("--files-only", 0)):
+        assert hosts.run(f"config set limits.keys 500 {option}", code)["undelivered"] == list(NODES)
+
+
+@pytest.mark.parametrize("words", ["history.enabled false", "history.max_mib 1", "history.max_age_hours 1"])
+def test_a_change_that_deletes_history_asks_first(hosts, words):
+    hosts.refuses(f"config set {words}", 2)
+    assert "for good" in hosts.output
+    hosts.run(f"config set {words} --yes")
+    hosts.run(f"config unset {words.split()[0]}")
+
+
+def test_local_nodes_that_have_never_run_have_no_history_to_ask_about(make_hosts):
+    hosts = make_hosts("local")
+    hosts.running.clear()
+    hosts.run("config set history.enabled false")
 
 
 @pytest.mark.parametrize("key", ["limits.keys", "history.max_mib", "cluster.delta_ms"])
 def test_unset_restores_the_file(hosts, key):
     before = (hosts.root / "node-1/node.toml").read_text()
     hosts.run(f"config set {key} 700")
-    hosts.run(f"config unset {key}")
+    hosts.run(f"config unset {key} --yes")
     assert (hosts.root / "node-1/node.toml").read_text() == before
 
 
@@ -121,7 +137,7 @@ def test_unset_restores_the_file(hosts, key):
     ],
 )
 def test_the_next_step_is_a_command(hosts, key, command):
-    (step,) = change_setting(ClusterDirectory(hosts.root), key, "700").next_steps
+    (step,) = change_setting(ClusterDirectory(hosts.root), key, "700", files_only=False, yes=False).next_steps
     assert step.command.words == command
 
 
@@ -141,8 +157,9 @@ def test_stopped_local_nodes_need_nothing_more(make_hosts):
 
 @pytest.mark.parametrize("runs_here", [True, False])
 def test_a_local_node_that_runs_from_a_copy_is_named(make_hosts, monkeypatch, runs_here):
+    hosts = make_hosts("local")
     monkeypatch.setattr("ticketing.operate.credentials.delivery.is_running", lambda _: runs_here)
-    result = make_hosts("local").run("config set limits.keys 500")
+    result = hosts.run("config set limits.keys 500", 0 if runs_here else 9)
     assert (result["restart_needed"], result["undelivered"]) == (
         list(NODES),
         [] if runs_here else list(NODES),
@@ -175,7 +192,7 @@ def test_the_chart_keeps_its_settings(hosts, monkeypatch):
 )
 def test_a_costly_change_warns_and_names_the_way_back(hosts, words, cost):
     key, text = words.split()
-    warnings = change_setting(ClusterDirectory(hosts.root), key, text).warnings
+    warnings = change_setting(ClusterDirectory(hosts.root), key, text, files_only=False, yes=True).warnings
     assert [cost in str(each) and f"config unset {key}" in str(each) for each in warnings] == [True] * bool(
         cost
     )

@@ -1,4 +1,4 @@
-"""The cluster directory lives in version control: a pipeline checks it out, each host has a clone, or a merge fails."""
+"""The cluster directory lives in version control: each host has a clone, or a merge fails."""
 
 import codecs
 import errno
@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.cli.main import main
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.operate.diagnostics.checks import unfinished_operations
 from ticketing.server.state_dir import StateLock
@@ -40,47 +39,12 @@ def copy(source, target):
 
 
 @pytest.fixture
-def printed(capsys):
-    def run(command, code=0):
-        capsys.readouterr()
-        assert main(command.split()) == code
-        return capsys.readouterr()
-
-    return run
-
-
-@pytest.mark.parametrize(
-    ("command", "line"),
-    [
-        ("token add --name shop", "Give its users the directory"),
-        ("token remove leaked --yes", "Removed token leaked.\n"),
-        ("config set limits.keys 500", "copy each node.toml to its host"),
-    ],
-)
-def test_pipeline_in_a_fresh_checkout_is_told_to_copy_its_files(make_hosts, printed, command, line):
-    hosts = make_hosts("manual")
-    hosts.run("token add --name leaked")
-    earlier_run = copy(hosts.root, hosts.root.with_name(".earlier"))
-    hosts.run(f"token add --name search --dir {earlier_run}")
-    for name in NODES:
-        copy(earlier_run / name, hosts.directories[name])
-        hosts.load(name)
-    out, err = printed(command)
-    assert line in (out + err if "config" in command else out)
-    assert "can revive revoked tokens" in err
-    assert "not in effect" not in err
-    assert "again there" not in err
-    hosts.copy_by_hand()
-    assert "search" not in names(hosts.newest())
-
-
-@pytest.fixture
 def clones(make_hosts):
     """Each node runs from its host's own clone of the whole directory."""
     hosts = make_hosts("manual")
-    hosts.run("token add --name leaked")
-    hosts.run("token add --name billing")
-    hosts.spare = hosts.run("token add")["fingerprint"]
+    hosts.run("token add --name leaked --files-only")
+    hosts.run("token add --name billing --files-only")
+    hosts.spare = hosts.run("token add --files-only")["fingerprint"]
     hosts.in_grace = True
     hosts.clones = {name: copy(hosts.root, hosts.remote / f"clone-of-{name}") for name in NODES}
     for name, clone in hosts.clones.items():
@@ -91,85 +55,56 @@ def clones(make_hosts):
 
 
 def change_first_two(hosts, command):
-    hosts.run(f"{command} --dir {hosts.clones['node-1']}")
+    hosts.run(f"{command} --files-only --dir {hosts.clones['node-1']}")
     copy(hosts.clones["node-1"], hosts.clones["node-2"])
-    hosts.load("node-2")
+    for name in NODES[:2]:
+        hosts.load(name)
+
+
+def pull_into(hosts, source, *names):
+    for name in names:
+        copy(hosts.clones[source], hosts.clones[name])
+        hosts.load(name)
 
 
 @pytest.mark.parametrize("which", ["leaked", "{spare}"])
-def test_revocation_in_an_outdated_clone_fails_until_it_has_pulled(clones, printed, which):
-    change_first_two(clones, "token add --name reports")
-    before = clones.newest()
+@pytest.mark.parametrize(
+    "missed", [["token add --name reports"], ["token remove leaked --yes", "token add --name leaked"]]
+)
+def test_revocation_in_an_outdated_clone_fails_until_all_have_pulled(clones, which, missed):
+    for command in missed:
+        change_first_two(clones, command)
+    before = clones.newest().fingerprints
     command = f"token remove {which.format(spare=clones.spare)} --yes --dir {clones.clones['node-3']}"
-    out, err = printed(command, 9)
-    assert "is not revoked" in err
-    assert "run this command again there" in err
-    assert "Removed token leaked." not in out
-    clones.load("node-3")
-    assert clones.newest().fingerprints == before.fingerprints
-    copy(clones.clones["node-1"], clones.clones["node-3"])
-    printed(command)
+    clones.refuses(command, 9)
+    pull_into(clones, "node-1", "node-3")
+    clones.run(command, 9)
     assert clones.newest() is clones.running["node-3"]
-    assert clones.newest().fingerprints != before.fingerprints
-    assert "reports" in names(clones.newest())
+    assert clones.newest().fingerprints != before
+    pull_into(clones, "node-3", "node-1", "node-2")
+    clones.run(command)
 
 
-def test_removal_in_a_clone_that_missed_the_tokens_new_secret_only_warns(clones):
-    """A script that replaces the secret in one clone after another does exactly this."""
-    change_first_two(clones, "token remove leaked --yes")
-    change_first_two(clones, "token add --name leaked")
-    clones.run(f"token remove leaked --yes --dir {clones.clones['node-3']}")
-    assert "not in effect" in clones.output
-
-
-def test_script_makes_the_same_changes_in_each_clone(clones, printed):
-    """Between its steps, a later clone is behind the first. Each step is in effect all the same."""
+@pytest.mark.parametrize("ahead_s", [0, 3600])
+def test_clone_with_the_clusters_tokens_under_another_revision_is_current(clones, monkeypatch, ahead_s):
     Path("secret").write_text("the-secret-of-the-shop")
-    for clone in clones.clones.values():
-        printed(f"token remove leaked --yes --dir {clone}")
-        assert "Give its users" in printed(f"token add --name shop --from secret --dir {clone}").out
-        printed(f"token remove billing --yes --dir {clone}")
-    assert [names(each) for each in clones.running.values()] == [{"shop"}] * 3
-
-
-def test_clone_with_the_clusters_tokens_under_another_revision_revokes(clones, printed):
-    Path("secret").write_text("the-secret-of-the-shop")
-    for clone in clones.clones.values():
-        printed(f"token add --name shop --from secret --dir {clone}")
+    time_ns = time.time_ns
+    for name, clone in clones.clones.items():
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "time_ns", lambda own=name: time_ns() + ahead_s * 10**9 * (own == "node-1"))
+            clones.run(f"token add --name shop --from secret --files-only --dir {clone}")
+        clones.load(name)
     for name in ("leaked", "billing"):
-        assert "out of date" not in printed(f"token remove {name} --yes --dir {clones.clones['node-1']}").err
-    clones.load("node-1")
+        clones.run(f"token remove {name} --yes --dir {clones.clones['node-2']}", 9)
+        assert "out of date" not in clones.output
     assert names(clones.newest()) == {"shop"}
 
 
-def test_revocation_outranks_the_same_tokens_from_a_clone_with_a_fast_clock(clones, printed, monkeypatch):
-    Path("secret").write_text("the-secret-of-the-shop")
-    time_ns = time.time_ns
-    with monkeypatch.context() as patch:
-        patch.setattr(time, "time_ns", lambda: time_ns() + 3600 * 10**9)
-        printed(f"token add --name shop --from secret --dir {clones.clones['node-1']}")
-    for name in ("node-2", "node-3"):
-        printed(f"token add --name shop --from secret --dir {clones.clones[name]}")
-    printed(f"token remove leaked --yes --dir {clones.clones['node-2']}")
-    clones.load("node-2")
-    assert names(clones.newest()) == {"billing", "shop"}
-
-
-def test_revocation_that_leads_back_to_a_clones_older_tokens_stays(clones, printed):
+def test_revocation_that_leads_back_to_a_clones_older_tokens_stays(clones):
     change_first_two(clones, "token add --name shop")
-    copy(clones.clones["node-1"], clones.clones["node-3"])
-    clones.load("node-3")
+    pull_into(clones, "node-1", "node-3")
     change_first_two(clones, "token remove shop --yes")
-    printed(f"token remove leaked --yes --dir {clones.clones['node-3']}", 9)
-    clones.load("node-3")
-    assert "shop" not in names(clones.newest())
-
-
-def test_token_that_an_outdated_clone_adds_is_not_offered_to_users(clones, printed):
-    change_first_two(clones, "token add --name reports")
-    out, err = printed(f"token add --name shop --dir {clones.clones['node-3']}")
-    assert "Give its users" not in out
-    assert "not in effect" in err
+    clones.refuses(f"token remove leaked --yes --dir {clones.clones['node-3']}", 9)
 
 
 @pytest.fixture
@@ -217,6 +152,31 @@ def test_other_commands_work_and_warn_until_the_conflict_is_gone(hosts):
     hosts.run("token remove leaked --yes")
     assert "warning" not in hosts.output
     assert revision in ClusterDirectory(hosts.root).token_changes.revisions
+
+
+@pytest.mark.parametrize("base", ["", "||||||| base\n{}\n"])
+def test_conflict_in_the_operations_stops_a_rotation_but_no_revocation(hosts, base):
+    file = hosts.root / "operations.json"
+    conflict = f"<<<<<<< HEAD\n{{}}\n{base}=======\n{file.read_text()}\n>>>>>>> origin/main\n"
+    file.write_text(conflict)
+    hosts.ssh_down.add("c.example")
+    hosts.run("token remove leaked --yes", 9)
+    hosts.ssh_down.clear()
+    hosts.run("token remove leaked --yes")
+    assert "merge conflict" in hosts.output
+    assert [names(each) for each in hosts.running.values()] == [set()] * 3
+    assert file.read_text() == conflict
+    hosts.refuses("token rotate", 2)
+    assert [each.level for each in unfinished_operations(hosts.root)] == ["fault"]
+    file.write_text("{}")
+    hosts.run("token rotate --yes")
+
+
+def test_conflict_does_not_hide_an_unfinished_replacement(hosts):
+    hosts.run("node replace --node 2 --host d.example --yes --no-wait")
+    file = hosts.root / "operations.json"
+    file.write_text(f"<<<<<<< HEAD\n{{}}\n=======\n{file.read_text()}\n>>>>>>> origin/main\n")
+    assert list(ClusterDirectory(hosts.root).operations.replacements) == ["node-2"]
 
 
 @pytest.mark.parametrize("make", [Path.mkdir, os.mkfifo, lambda path: path.symlink_to(path.name)])

@@ -105,7 +105,7 @@ def test_a_change_keeps_the_locks_and_can_be_undone(site, key, choice, state):
     before, value = load_node(file), value_of(choice, key, file)
     if state == "stopped":
         site.stop_all()
-    code, said = site.told("config", "set", key, str(value))
+    code, said = site.told("config", "set", key, str(value), "--yes")
     if code:
         assert (code, load_node(file).model) == (2, before.model)
         return

@@ -65,7 +65,7 @@ async def test_node_that_was_down_refuses_removed_tokens_until_it_has_the_files(
     files = [late.config, late.folder / "node.tokens.toml"]
     before = [file.read_bytes() for file in files]
     for name in ("billing", "support"):
-        run(root, f"token remove {name} --yes")
+        run(root, f"token remove {name} --yes --files-only")
     after = [file.read_bytes() for file in files]
 
     def install(contents):

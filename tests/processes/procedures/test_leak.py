@@ -1,4 +1,4 @@
-"""The runbook for a leak, on real nodes. Each host has a loopback address and a directory, which `ssh` writes to."""
+"""Leaks and rotations, on real nodes. Each host has a loopback address and a directory, which `ssh` writes to."""
 
 import asyncio
 import contextlib
@@ -16,6 +16,7 @@ from tests.support.cluster import NodeProcess, free_client_port, run_ticketing
 from tests.support.runbook import commands
 from tests.support.waiting import until, until_async
 from tests.support.wire import SessionClosedError, WireSession
+from ticketing import TicketBroker
 from ticketing.config.credentials.certificate_files import signing_ca
 from ticketing.config.issuing import make_node_certificate
 from ticketing.config.load import load_node
@@ -116,16 +117,15 @@ class Site:
 
     async def follow(self, title):
         """Run a step's commands, for each named token, and remove the other tokens that a rotation lists."""
-        *_, remove, push = (line.command for line in commands("close-a-leak", "2. Take back control"))
+        *_, remove = (line.command for line in commands("close-a-leak", "2. Take back control"))
         for host, line in commands("close-a-leak", title):
             if host != "ops":
                 self.start(SPARE)
-            elif line not in (remove, push):
+            elif line != remove:
                 for command in dict.fromkeys((line, line.replace("billing", "support"))):
                     output = await self.run(command.replace("d.example", SPARE))
                     for kind, other in re.findall(r"Other (\w+) tokens remain valid: (\w+)", output):
                         await self.run(remove.replace("FINGERPRINT", other).replace("admin", kind))
-                        await self.run(push)
         return output
 
 
@@ -211,3 +211,52 @@ async def test_every_old_credential_is_refused_and_every_old_connection_closed(s
         assert set(old[0].node.peer_secrets).isdisjoint(
             load_node(site.nodes[host].folder).settings.node.peer_secrets
         )
+
+
+async def test_rotations_under_load_lose_no_lock_and_an_old_copy_still_revokes(site):
+    old_copy = shutil.copytree(site.root, site.folder / "old-copy")
+    await site.run("token add --name billing")
+    tokens, stop = [], asyncio.Event()
+
+    async def sell(broker):
+        while not stop.is_set():
+            async with broker.lock("seat", wait=120, lease=120) as ticket:
+                tokens.append(ticket.token)
+                await asyncio.sleep(0.05)
+
+    async def sale_goes_on():
+        sold = len(tokens)
+        await until(lambda: len(tokens) > sold + 4, "the sale goes on", 60)
+
+    async with (
+        TicketBroker.from_config(site.root) as own,
+        TicketBroker.from_config(site.root / "tokens/billing") as team,
+        own.lock("held", lease=120) as first,
+        team.lock("held-by-team", lease=120) as second,
+        asyncio.TaskGroup() as sellers,
+    ):
+        for broker in (own, own, team, team):
+            sellers.create_task(sell(broker))
+        for words in (
+            "token rotate",
+            "token rotate --name billing",
+            "token rotate --kind admin",
+            "cert rotate --ca",
+        ):
+            await site.run(words)
+            await site.run(f"{words} --finish --yes")
+            await sale_goes_on()
+        await site.run("token rotate --kind peer")
+        for ticket in (first, second):
+            assert await ticket.extend()
+        stop.set()
+    assert tokens == sorted(set(tokens))
+
+    leaked = dict(load_node(site.root / "node-1").settings.node.named_tokens).popitem()[0]
+    session = await site.session(A, leaked)
+    revoke = f"token remove billing --yes --config {old_copy}"
+    hint = re.search(r"`ticketing (config pull.*?)`", " ".join((await site.run(revoke, 9)).split()))[1]
+    await site.run(f"{hint} --yes --config {old_copy}")  # A pipe gets hints without paths.
+    await site.run(revoke)
+    assert await asyncio.wait_for(session.over, 30) == "Eauth_failed"
+    assert not any(await asyncio.gather(*(site.session(host, leaked) for host in site.nodes)))

@@ -12,7 +12,7 @@ from ticketing.config.external import Pair
 from ticketing.console.errors import CommandFailed
 from ticketing.inputs.client_models import PushTable
 from ticketing.operate.remote.host_certificate import Request, make_folders, remote_problem
-from ticketing.operate.remote.ssh import Target, inspect, write
+from ticketing.operate.remote.ssh import Target, inspect, read, write
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -49,11 +49,17 @@ def test_first_push_creates_private_files_for_the_service_user(remote):
     assert inspect(TARGET._replace(destination="ticketing@a.example"), FILES, "state") == (
         DIGESTS,
         ["permit.json"],
-        (0, ""),
+        0,
     )
     for text in ("# Token revision: 17 ab (keep)\n[node]", "\ufeff# Token revision: 17 ab\r[node]\r"):
         (remote / "node.toml").write_bytes(text.encode())
-        assert inspect(TARGET, FILES, "state")[1:] == (["permit.json"], (17, "ab"))
+        assert inspect(TARGET, FILES, "state")[1:] == (["permit.json"], 17)
+    (remote / "empty").touch()
+    assert read(TARGET, ["tls/node.key", "none", "empty"]) == {
+        "tls/node.key": FILES["tls/node.key"],
+        "none": None,
+        "empty": b"",
+    }
 
 
 def test_failed_push_replaces_no_file(remote):

@@ -1,14 +1,16 @@
 """Scripts that change tokens on hosts which each run their node from a clone of the cluster directory.
 
-`TESTS_RELEASE=COMMIT` runs them with that commit's command and nodes instead of this checkout's.
+Such a script delivers the files itself, so since 2.0 it passes `--files-only`. `TESTS_RELEASE=COMMIT` runs the scripts
+without it, with that commit's command and nodes instead of this checkout's.
 """
 
 import shutil
 
 import pytest
 
-from tests.project.compatibility.builds import source
+from tests.project.compatibility.builds import RELEASE, source
 from tests.support.cluster import NodeProcess, run_ticketing
+from tests.support.waiting import until_sync
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
@@ -20,7 +22,7 @@ def ticketing(folder, *words):
 
 
 def change(clone, *words):
-    done = ticketing(clone, "token", *words, "--dir", clone)
+    done = ticketing(clone, "token", *words, "--dir", clone, *([] if RELEASE else ["--files-only"]))
     assert done.status == 0, done
 
 
@@ -59,7 +61,7 @@ async def test_a_script_gives_tokens_new_secrets_on_one_host_after_another(hosts
             secret.write_text(f"the-new-secret-of-{name}")
             change(clone, "remove", name, "--yes")
             change(clone, "add", "--name", name, "--from", secret)
-    assert [works(clones[-1], name) for name in NAMES] == [True, True]
+    until_sync(lambda: all(works(clones[-1], name) for name in NAMES), "the nodes load their files", 60)
     assert [works(original, name) for name in NAMES] == [False, False]
 
 
@@ -74,5 +76,11 @@ async def test_a_script_adds_a_token_on_each_host_and_a_later_one_removes_others
     for clone in clones:
         for name in NAMES:
             change(clone, "remove", name, "--yes")
-    assert works(clones[0], "reports")
-    assert [works(original, name) for name in NAMES] == [False, False]
+    until_sync(lambda: not any(works(original, name) for name in NAMES), "the nodes load their files", 60)
+    until_sync(lambda: works(clones[0], "reports"), "the new token works", 60)
+
+
+@pytest.mark.skipif(bool(RELEASE), reason="the release exits with 0")
+async def test_a_script_from_1_10_stops_at_its_first_command_and_names_the_option(hosts):
+    done = ticketing(hosts[1][0], "token", "remove", NAMES[0], "--yes")
+    assert (done.status, "--files-only" in done.err) == (9, True), done

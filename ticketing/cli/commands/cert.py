@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime
 import time
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -15,10 +14,10 @@ from ticketing.admin.errors import AGENT_HINT
 from ticketing.advice import ERROR, Prose, cmd
 from ticketing.certificates import STRICT_REMEDY
 from ticketing.cli.commands.init import CertFile, KeyFile
-from ticketing.cli.directory_options import DirectoryContext, Finish, NoPause
+from ticketing.cli.directory_options import DirectoryContext, FilesOnly, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
 from ticketing.config.credentials.certificate_info import CertificateInfo, expires_soon
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.cluster import CA_KIND, ClusterDirectory, Removal
 from ticketing.config.external import PAGE, Pair, parse_pair
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import parse_host
@@ -29,8 +28,9 @@ from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
 from ticketing.operate.confirm import confirm, name_cluster
+from ticketing.operate.credentials import removal
 from ticketing.operate.credentials.delivery import delivery_for
-from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.operate.credentials.rollout import Outcome, Rollout, changing, require_no_replacement
 from ticketing.operate.credentials.rotation import run_rotation
 from ticketing.operate.remote.host_certificate import check_here
 
@@ -53,16 +53,15 @@ def rotate(
     """Replace all node certificates without downtime.
 
     The old certificates stay valid unless you pass --ca, which pauses while you distribute ca/ca.pem.
-    Exits with 9 if a node has not loaded a step. Run it again to resume.
+    Exits with 9 if a node has not loaded a step. Run it again to resume. --finish exits with 10 if only another
+    rotation is unfinished.
     """
     from ticketing.operate.credentials.certificates import advance_ca_rotation, advance_renewal
 
     cluster = _open(context)
     kind, advance = ("ca", advance_ca_rotation) if ca else ("certificate", advance_renewal)
     command = cmd.CERT_ROTATE(ca=True, dir=context.folder)
-    return run_rotation(
-        cluster, kind, partial(advance, cluster), command, finish=finish, yes=yes, as_json=context.json
-    )
+    return run_rotation(cluster, kind, advance, command, finish=finish, yes=yes, as_json=context.json)
 
 
 @app.command(epilog=example("ticketing cert show --check --days 60"))
@@ -170,38 +169,38 @@ def _page(rows: list[CertificateInfo], silent: list[str], warning_days: int | No
 
 
 @app.command(epilog=example("ticketing cert renew --node 2"))
-def renew(node: Node = None, *, context: DirectoryContext) -> Result:
+def renew(node: Node = None, files_only: FilesOnly = False, *, context: DirectoryContext) -> Result:
     """Write new node certificates and reload the nodes.
 
-    Open connections continue. Remote nodes need `config push`.
+    Open connections continue. Exits with 9 if a host or a running node does not take the files.
     """
     from ticketing.config.credentials.certificate_files import renew_certificates, signing_ca
 
     name_cluster(cluster := _open(context))
-    with cluster.lock():
+    with changing(cluster, files_only=files_only) as rollout:
         nodes = cluster.nodes(node)
         cluster.commit(renew_certificates(nodes, signing_ca(cluster.root)))
-        return _reload_renewed(cluster, nodes, {})
+        return _deliver_renewed(rollout, nodes, {})
 
 
 @app.command("add-ca", epilog=example("ticketing cert add-ca", "Afterwards: ticketing cert use-ca"))
-def add_ca(context: DirectoryContext) -> Result:
+def add_ca(context: DirectoryContext, files_only: FilesOnly = False) -> Result:
     """Trust a new CA (manual rotation, step 1)."""
     from ticketing.config.credentials import ca_files
 
     name_cluster(cluster := _open(context))
-    with cluster.lock():
+    with changing(cluster, files_only=files_only) as rollout:
         require_no_replacement(cluster)
         name, changes = ca_files.add_ca(cluster)
         cluster.commit(changes)
-        outcome = roll_out(cluster, f"CA {name} added", Policy.RELOAD_ONLY)
+        outcome = rollout.deliver(f"CA {name} added", withdraws=False)
     changed = [str(file) for file in ca_files.trust_files(cluster.root, cluster.nodes()) if file in changes]
     line = f"CA {name} added. Give ca/ca.pem to applications, then run " + cmd.CERT_USE_CA + "."
     return outcome.result({"authority": name, "changed": changed}, [line])
 
 
 @app.command("use-ca", epilog=example("ticketing cert use-ca", "Afterwards: ticketing cert remove-ca"))
-def use_ca(context: DirectoryContext, yes: Yes = False) -> Result:
+def use_ca(context: DirectoryContext, files_only: FilesOnly = False, yes: Yes = False) -> Result:
     """Sign with the new CA (manual rotation, step 2).
 
     Exits with 9 if a node does not trust the new CA yet.
@@ -210,39 +209,45 @@ def use_ca(context: DirectoryContext, yes: Yes = False) -> Result:
     from ticketing.operate.credentials.certificates import require_loaded
 
     name_cluster(cluster := _open(context))
-    with cluster.lock():
+    with changing(cluster, files_only=files_only) as rollout:
         require_no_replacement(cluster)
-        require_loaded(cluster, "authorities")
+        require_loaded(rollout, "authorities", silent_too=True)
         name, changes = ca_files.use_ca(cluster)
         confirm("Applications without the new ca/ca.pem will be unable to connect.", cluster=cluster, yes=yes)
         cluster.commit(changes)
-        return _reload_renewed(cluster, cluster.nodes(), {"authority": name})
+        return _deliver_renewed(rollout, cluster.nodes(), {"authority": name})
 
 
 @app.command("remove-ca", epilog=example("ticketing cert remove-ca"))
-def remove_ca(context: DirectoryContext, yes: Yes = False) -> Result:
+def remove_ca(context: DirectoryContext, files_only: FilesOnly = False, yes: Yes = False) -> Result:
     """Remove the old CA (manual rotation, step 3).
 
-    Exits with 9 if a node has not loaded its new certificate, and with 10 if there is no old CA.
+    Exits with 9 if a node has not loaded its new certificate, or does not confirm the removal. Run it again to
+    finish. Exits with 10 if there is no old CA.
     """
     from ticketing.config.credentials import ca_files
     from ticketing.operate.credentials.certificates import require_loaded
 
     name_cluster(cluster := _open(context))
-    with cluster.lock():
+    with changing(cluster, files_only=files_only) as rollout:
         require_no_replacement(cluster)
-        require_loaded(cluster, "certificate")
+        require_loaded(rollout, "certificate", silent_too=False)
         names, changes = ca_files.remove_old_cas(cluster)
+        earlier = removal.find_unfinished(rollout, lambda each: each.kind == CA_KIND)
+        if not (changes or earlier):
+            nothing = Outcome().result({"authorities": [], "changed": []}, ())
+            return nothing._replace(
+                failure=CommandFailed("there is no old CA to remove", ExitCode.NOTHING_HELD)
+            )
         confirm("Nodes will reject certificates signed by the old CA.", cluster=cluster, yes=yes)
         if cluster.path == cluster.root:
             cluster.operations.rotations.pop("ca", None)
+        if names := names or (earlier.fingerprints if earlier else []):
+            removal.note(rollout, Removal(CA_KIND, names, []))
         cluster.commit(changes)
-        outcome = roll_out(cluster, "old CA removed", Policy.RELOAD_ONLY) if changes else Outcome()
-    lines = [f"CA {', '.join(names)} removed from {len(changes)} files"] if changes else []
-    result = outcome.result({"authorities": names, "changed": list(map(str, changes))}, lines)
-    if not changes:
-        return result._replace(failure=CommandFailed("there is no old CA to remove", ExitCode.NOTHING_HELD))
-    return result
+        outcome = rollout.deliver("old CA removed", withdraws=True)
+    line = f"CA {', '.join(names)} removed from {len(changes)} files"
+    return outcome.result({"authorities": names, "changed": list(map(str, changes))}, [line])
 
 
 @app.command("use-external", epilog=example("ticketing cert use-external"))
@@ -253,21 +258,23 @@ def use_external(
     ] = None,
     cert_file: CertFile = None,
     key_file: KeyFile = None,
+    files_only: FilesOnly = False,
     *,
     context: DirectoryContext,
 ) -> Result:
     """Leave the certificates to an agent on each host.
 
     Afterwards, no command issues, pushes or compares a node's certificate or key. The roots and the paths stay
-    unless you give others. This works while nodes are down. Exits with 9 if a node could not use the new files.
+    unless you give others. This works while nodes are down. Exits with 9 if a node could not use the new files,
+    or does not confirm that it has dropped a root.
     """
     from ticketing.deploy.systemd import has_unit_that_gives_up
     from ticketing.operate.credentials import external
 
     patterns = parse_pair(cert_file, key_file)
     name_cluster(cluster := context.cluster.whole())
-    with cluster.lock():
-        outcome = external.use_external(cluster, ca or (), patterns)
+    with changing(cluster, files_only=files_only) as rollout:
+        outcome = external.use_external(rollout, ca or (), patterns)
     lines: list[Prose] = ["The nodes use external certificates."]
     delivery = delivery_for(cluster)
     if undelivered := delivery.out_of_reach(cluster.nodes()):
@@ -340,14 +347,15 @@ def _open(context: DirectoryContext, *, issuing: bool = True) -> ClusterDirector
     return cluster
 
 
-def _reload_renewed(cluster: ClusterDirectory, nodes: list[LoadedNode], extra: dict[str, str]) -> Result:
+def _deliver_renewed(rollout: Rollout, nodes: list[LoadedNode], extra: dict[str, str]) -> Result:
     from ticketing.config.credentials.certificate_files import describe_certificates
 
-    outcome = roll_out(cluster, "certificate renewed", Policy.RELOAD_ONLY, nodes=nodes)
+    outcome = rollout.deliver("certificate renewed", withdraws=False, nodes=nodes)
     renewed = [describe_certificates(node)[0] for node in nodes]
+    reloads = {result.place: result.outcome for result in outcome.reloads}
     rows = [
-        certificate.as_json() | {"reload": result.outcome}
-        for certificate, result in zip(renewed, outcome.reloads, strict=True)
+        certificate.as_json() | {"reload": reloads.get(node.name)}
+        for node, certificate in zip(nodes, renewed, strict=True)
     ]
     lines = [f"{certificate.node}: renewed until {_expiry(certificate)}" for certificate in renewed]
     return Result(

@@ -10,15 +10,15 @@ from typing import Annotated
 
 import typer
 
-from ticketing.advice import ERROR, HINT, Prose, cmd
+from ticketing.advice import ERROR, HINT, Prose
 from ticketing.cli.commands.init import SshUser, check_ssh_user
 from ticketing.cli.context import Context
-from ticketing.cli.directory_options import DirectoryContext
-from ticketing.cli.options import ClientContext, Config, Node, example, new_app
+from ticketing.cli.directory_options import DirectoryContext, FilesOnly
+from ticketing.cli.options import ClientContext, Config, Node, Yes, example, new_app
 from ticketing.config.check import Checked, check_path, display_value, effective_values
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.find import is_running
-from ticketing.config.load import LoadedNode, load_node
+from ticketing.config.load import load_node
 from ticketing.console.errors import ExitCode, say, usage_error, warn
 from ticketing.console.output import printable
 from ticketing.console.page.blocks import Column, Item, Page, Table, Verdict, detail, done, outcome
@@ -28,14 +28,14 @@ from ticketing.console.words import counted, listed
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
-from ticketing.inputs.problems import ConfigError, Problem
+from ticketing.inputs.problems import Problem
 from ticketing.operate.confirm import name_cluster
-from ticketing.operate.credentials.delivery import Delivery, delivery_for
+from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import restart_needed, size_problems
-from ticketing.operate.credentials.rollout import Policy, roll_out
 from ticketing.operate.lookup import client_settings, locate, locate_nodes
 from ticketing.operate.membership import adopt
-from ticketing.operate.membership.hosts import pushable
+from ticketing.operate.membership.pull import pull
+from ticketing.operate.membership.push_all import push_all
 from ticketing.operate.settings import change_setting
 from ticketing.paths import exists
 
@@ -44,7 +44,7 @@ app = new_app(no_args_is_help=True)
 
 @app.callback(epilog=example("ticketing config check ticketing-cluster"))
 def config_group() -> None:
-    """Check, show, change, push and rebuild configuration files."""
+    """Check, change, push and pull configuration files."""
 
 
 @app.command(epilog=example("ticketing config check ticketing-cluster"))
@@ -142,31 +142,34 @@ Key = Annotated[
 def set_value(
     key: Key,
     value: Annotated[str, typer.Argument(metavar="VALUE", help="The new value, without TOML's quotes.")],
+    files_only: FilesOnly = False,
     *,
     context: DirectoryContext,
+    yes: Yes = False,
 ) -> Result:
     """Change a setting on all nodes.
 
     Checks the value and the hosts, edits every node.toml or none, keeps the comments, and delivers the files.
     The output says whether the nodes need a restart, and warns of what the change will cost or cannot undo.
-    Exits with 9 if a host then fails to take its file.
+    It asks before a change that deletes history. Exits with 9 if this directory is out of date, or if a host or a
+    running node does not get its file.
     """
-    return _change(context, key, value)
+    return _change(context, key, value, files_only=files_only, yes=yes)
 
 
 @app.command(epilog=example("ticketing config unset limits.waiters_per_key"))
-def unset(key: Key, *, context: DirectoryContext) -> Result:
+def unset(key: Key, files_only: FilesOnly = False, *, context: DirectoryContext, yes: Yes = False) -> Result:
     """Return a setting to its default on all nodes.
 
     Works like `config set`.
     """
-    return _change(context, key, None)
+    return _change(context, key, None, files_only=files_only, yes=yes)
 
 
-def _change(context: DirectoryContext, key: str, text: str | None) -> Result:
+def _change(context: DirectoryContext, key: str, text: str | None, *, files_only: bool, yes: bool) -> Result:
     cluster = context.cluster.whole()
     name_cluster(cluster)
-    changed = change_setting(cluster, key, text)
+    changed = change_setting(cluster, key, text, files_only=files_only, yes=yes)
     value = display_value(key, changed.value) + (" (the default)" if text is None else "")
     restart = (
         f"A restart is needed on {listed(changed.restart)}." if changed.restart else "No restart is needed."
@@ -193,7 +196,8 @@ def push_files(
         bool, typer.Option("--dry-run", help="Check the hosts and list changes, but write nothing.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Overwrite files that were not pushed from this directory.")
+        bool,
+        typer.Option("--force", help="Push even from an outdated copy, which revives revoked credentials."),
     ] = False,
     *,
     context: DirectoryContext,
@@ -202,24 +206,17 @@ def push_files(
 
     Uses the targets in admin.toml, checks every host before it writes to any, and never overwrites state/.
     Running nodes reload their credentials and node list, and the output names each change that needs a restart.
-    Exits with 9 if a host's file was changed by someone else, or if a running node does not load the files.
+    Exits with 9 if this directory is out of date, if someone else has changed a host's file, if it has to skip a
+    host, or if a running node does not load the files.
 
-    From an outdated copy of the directory, --force revives revoked tokens. Add --dry-run to list them first.
+    --force overwrites the hosts' files in any case. Add --dry-run to list the credentials that it would revive.
     """
     cluster = context.cluster
     name_cluster(cluster)
     delivery = delivery_for(cluster)
     with contextlib.nullcontext() if dry_run else cluster.lock():
-        if not dry_run:
-            delivery.survey.add_replies(adopt.adopt_newest_list(cluster))
-        nodes = _nodes_to_push(cluster, delivery, node)
-        plans = delivery.push_edits(nodes, force=force, dry_run=dry_run)
-        reloads = (
-            []
-            if dry_run
-            else roll_out(cluster, "configuration pushed", Policy.RELOAD_ONLY, nodes=nodes).reloads
-        )
-    rows, lines, code = [], [], ExitCode.DONE
+        plans, reloads, skipped = push_all(cluster, node, force=force, dry_run=dry_run)
+    rows, lines, code = [], [], ExitCode.UNHEALTHY if skipped else ExitCode.DONE
     for plan, result in zip_longest(plans, reloads):
         keys = restart_needed(plan.node)
         rows.append(
@@ -234,8 +231,8 @@ def push_files(
         if result is None:
             text = f"would push {', '.join(plan.changed) or 'nothing'} to {plan.target}"
         elif result.outcome == "reloaded":
-            text = f"up to date, but {result.detail}" if result.detail else "up to date, credentials verified"
-        elif result.outcome in ("unreachable", "unknown"):
+            text = "up to date, credentials verified"
+        elif result.outcome == "unreachable":
             text = f"up to date, not verified ({result.detail})"
         else:
             text, code = f"has not loaded the files: {result.detail}", ExitCode.UNHEALTHY
@@ -249,11 +246,15 @@ def push_files(
         for line in lines:
             say(line)
     summary = "The push would do this:" if dry_run else "The hosts have the files."
-    if code != ExitCode.DONE:
+    if skipped:
+        summary = "The push leaves out a host."
+    elif code != ExitCode.DONE:
         summary = "The hosts have the files, but not every node has loaded them."
-    shown = [summary, *lines] if lines else list(_nothing_to_push(cluster, node))
+    shown = [summary, *lines] if lines or skipped else list(_nothing_to_push(cluster, node))
     page = outcome(Tone.GOOD if code == ExitCode.DONE else Tone.BAD, shown)
-    return Result({"dry_run": dry_run, "nodes": rows}, lines or shown, code, page=page)
+    notes = [warning(f"skipped {name}, " + why) for name, why in skipped.items()]
+    fields = {"dry_run": dry_run, "nodes": rows, "skipped": list(skipped)}
+    return Result(fields, lines or shown, code, notes, page=page)
 
 
 def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Iterator[Prose]:
@@ -261,6 +262,36 @@ def _nothing_to_push(cluster: ClusterDirectory, only: str | None) -> Iterator[Pr
     for node in cluster.nodes(only):
         if is_running(node.file) and (keys := restart_needed(node)):
             yield f"{node.name}: " + delivery_for(cluster).restart_advice(keys)
+
+
+@app.command("pull", epilog=example("ticketing config pull"))
+def pull_files(context: DirectoryContext, yes: Yes = False) -> Result:
+    """Update this directory from the hosts over SSH.
+
+    Use it when a command says that the directory is out of date. It replaces the nodes' files with those on their
+    hosts, and gives client.toml, admin.toml and ca/ca.pem the current credentials. It needs no valid token and no
+    running node. Exits with 9 if it could not read every host. The directory then follows the others.
+    """
+    name_cluster(cluster := context.cluster.whole())
+    with cluster.lock(despite_conflict=True):
+        changed, missing = pull(cluster, yes=yes)
+    summary = (
+        f"Updated {counted(len(changed), 'file')}." if changed else "The directory has the hosts' files."
+    )
+    notes = [warning(f"did not read the files of {name}: " + why) for name, why in missing.items()]
+    if missing:
+        notes.append(
+            Note(HINT + "you can go on with the other hosts' credentials; pull again when this is fixed")
+        )
+    return Result(
+        {"files": list(map(str, changed)), "skipped": list(missing)},
+        [f"Updated {path}" for path in changed] or summary,
+        ExitCode.UNHEALTHY if missing else ExitCode.DONE,
+        notes,
+        page=outcome(
+            Tone.WARN if missing else Tone.GOOD, [summary, *(printable(str(path)) for path in changed)]
+        ),
+    )
 
 
 @app.command(epilog=example("ticketing config rebuild --ssh-user root"))
@@ -280,17 +311,6 @@ def rebuild(ssh_user: SshUser = "", *, context: DirectoryContext) -> Result:
     summary = f"Rebuilt {counted(len(files), 'file')}." if files else "No file is missing."
     page = done(summary, *(printable(str(path)) for path in files))
     return Result({"files": [str(path) for path in files]}, lines or summary, page=page)
-
-
-def _nodes_to_push(cluster: ClusterDirectory, delivery: Delivery, only: str | None) -> list[LoadedNode]:
-    if not (nodes := delivery.remote_nodes(only)):
-        return []
-    if problems := size_problems(nodes, delivery.survey.status):
-        raise ConfigError(problems)
-    free = pushable(cluster, nodes)
-    for name in (node.name for node in nodes if node not in free):
-        warn(f"skipped {name}, whose host is being replaced; finish that with " + cmd.NODE_REPLACE(node=name))
-    return free
 
 
 def _check_running_node(checked: Checked) -> Checked:

@@ -34,9 +34,9 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import Access, AdminSettings, ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.replicas import replicas
-from ticketing.operate.diagnostics.token_standing import token_standing
 from ticketing.operate.lookup import admin_settings, client_settings, locate
 from ticketing.operate.lookup.settings import access_of
 from ticketing.paths import exists, is_file

@@ -11,12 +11,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from ticketing.admin.errors import tls_reason
 from ticketing.config.credentials.ca_files import CA_BUNDLE
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.credentials.external_files import as_pem, external_changes, load_as_external, read_roots
-from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
+from ticketing.config.directory.cluster import CA_KIND, ClusterDirectory, PushHistory, Removal
 from ticketing.config.directory.find import node_paths
 from ticketing.config.directory.journal import Changes, digest
 from ticketing.config.external import PAGE, Pair
@@ -27,25 +28,28 @@ from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import CA_FOLDER, NODE_FILE, TLS_FOLDER
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
+from ticketing.operate.credentials import removal
 from ticketing.operate.credentials.inspection import served_certificate
-from ticketing.operate.credentials.rollout import Outcome, Policy, require_no_replacement, roll_out
+from ticketing.operate.credentials.rollout import Outcome, Rollout, require_no_replacement
 from ticketing.operate.remote import host_certificate
 from ticketing.operate.remote.push import ssh_targets
 from ticketing.paths import is_dir
+from ticketing.server.fingerprints import fingerprint
 
 
-def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: Pair | None) -> Outcome:
-    """Switch every node to external certificates, or change their roots or paths. The caller holds the lock.
+def use_external(rollout: Rollout, ca_files: Sequence[Path], patterns: Pair | None) -> Outcome:
+    """Switch every node to external certificates, or change their roots or paths.
 
     This needs no running node, because replacing a dead one may depend on it.
 
     Args:
-        cluster: The cluster directory.
+        rollout: Delivers the files.
         ca_files: All roots to trust from now on. If it is empty, the roots stay.
         patterns: The paths of the certificate and the key, in which `{host}` stands for each node's host. With None,
             the paths stay.
 
     """
+    cluster = rollout.cluster
     nodes = [load_as_external(file) for file in node_paths(cluster.root)]
     _require_supported(nodes)
     trusted = read_roots(node.tls.ca for node in nodes)
@@ -58,25 +62,26 @@ def use_external(cluster: ClusterDirectory, ca_files: Sequence[Path], patterns: 
                 hint=f"pass only --ca first, for the old and the new root; see {PAGE}#change-the-roots",
             )
         require_no_replacement(cluster)
-    drops_a_root = not set(trusted) <= set(roots)
-    if drops_a_root:
-        for node in nodes:
+    dropped = [fingerprint(root.public_bytes(Encoding.DER)) for root in trusted if root not in roots]
+    if dropped:
+        for node in () if rollout.files_only else nodes:
             _require_trusted(node, roots)
-    for node in with_new_paths:
+        removal.note(rollout, Removal(CA_KIND, dropped, []))
+    for node in () if rollout.files_only else with_new_paths:
         assert patterns is not None
         _require_files(cluster, node, patterns.on(node.spec))
     prepared = unfinished_replacements(cluster)
     successors = [load_as_external(path / NODE_FILE) for path in prepared.values()]
     _write(cluster, [*nodes, *successors], roots, patterns)
-    outcome = Outcome()
-    for node in cluster.nodes():
-        if node.name in prepared:
-            continue  # Its host may already hold its successor's files.
-        own = roll_out(cluster, "external certificates", Policy.BEST_EFFORT, nodes=[node])
-        outcome.reloads += own.reloads
-        # A node that is down is a failure only with --ca, because the next step needs every node to have those roots.
-        if ca_files or own.reloads[0].outcome != "unreachable":
-            outcome.failures += own.failures
+    withdraws = (
+        bool(ca_files) and removal.find_unfinished(rollout, lambda each: each.kind == CA_KIND) is not None
+    )
+    # The host of a node that is being replaced may already hold its successor's files.
+    reachable = [node for node in cluster.nodes() if node.name not in prepared]
+    outcome = rollout.deliver("external certificates", withdraws=withdraws, nodes=reachable)
+    if not ca_files:  # The next step needs every node to have new roots, but a dead node needs no new paths.
+        silent = {each.place for each in outcome.reloads if each.outcome == "unreachable"}
+        outcome.failures = [failure for failure in outcome.failures if failure[0] not in silent]
     return outcome
 
 
@@ -138,8 +143,8 @@ def _write(
         changes |= external_changes(node, roots, patterns or node.pair_patterns())
         if node.name in targets:
             # A push may overwrite copies of the present files, also on a host that is down now.
-            known = operations.pushes.setdefault(node.name, PushHistory()).digests
-            known += {digest(read_bytes(file)) for file in (node.file, node.tls.ca)} - set(known)
+            history = operations.pushes.setdefault(node.name, PushHistory())
+            history.add(digest(read_bytes(file)) for file in (node.file, node.tls.ca))
     for folder in {file.parent for file in changes if not is_dir(file.parent)}:
         folder.mkdir(mode=0o700)
         give_folder_to_owner(folder, folder.parent)

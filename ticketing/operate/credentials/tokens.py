@@ -7,7 +7,6 @@ import secrets
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess, fetch_statuses
-from ticketing.admin.errors import AdminError
 from ticketing.advice import cmd
 from ticketing.client.options.tls import context
 from ticketing.config.credentials.named_files import token_names
@@ -26,9 +25,7 @@ from ticketing.config.directory.cluster import ClusterDirectory, Rotation
 from ticketing.console.errors import CommandFailed, ExitCode, say, usage_error
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.values import parse_token
-from ticketing.operate.credentials.delivery import delivery_for
-from ticketing.operate.credentials.reload import node_status
-from ticketing.operate.credentials.rollout import Policy, require_no_replacement, roll_out
+from ticketing.operate.credentials.rollout import Rollout, require_no_replacement
 from ticketing.operate.credentials.rotation import Progress
 from ticketing.operate.diagnostics.port_probe import probe
 from ticketing.server.fingerprints import fingerprint
@@ -45,13 +42,6 @@ ONLY_FILES_SEARCHED = (
 def new_secret() -> str:
     """Generate a token or a peer secret."""
     return secrets.token_urlsafe(TOKEN_BYTES)
-
-
-def removal_question(subject: str) -> str:
-    """Say what removing a token does."""
-    return (
-        f"Nodes will refuse the {subject}, and close its sessions. Its locks last until their leases expire."
-    )
 
 
 def current_secret(cluster: ClusterDirectory, kind: str) -> str | None:
@@ -119,25 +109,10 @@ def switch_token(cluster: ClusterDirectory, file: Path, kind: str, token: str) -
     cluster.commit(use_token(file, token))
 
 
-def require_peer_secret_loaded(cluster: ClusterDirectory, secret: str) -> None:
-    """Refuse to rely on a peer secret that a running node does not have."""
-    nodes = cluster.all_nodes()
-    roll_out(cluster, "checking peer secrets", Policy.RELOAD_ONLY, nodes=nodes)
-    for node in nodes:
-        try:
-            loaded = node_status(node).process.loaded.get("peer_secrets")
-        except AdminError:
-            continue  # A stopped node must not block a revocation.
-        if loaded and fingerprint(secret) not in loaded:
-            message = f"{node.name} has not loaded the peer secret {fingerprint(secret)}"
-            hint = delivery_for(cluster).advice("run " + cmd.CONFIG_PUSH + " first")
-            raise CommandFailed(message, ExitCode.UNHEALTHY, hint=hint)
-
-
-def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> Progress:
+def advance_rotation(kind: str, rollout: Rollout, confirmed: bool) -> Progress:
     """Run a token rotation until it is complete or must wait for applications. Other tokens are kept."""
-    require_no_replacement(cluster)
-    rotation = cluster.operations.rotations.get(kind) or _start(cluster, kind)
+    require_no_replacement(cluster := rollout.cluster)
+    rotation = cluster.operations.rotations.get(kind) or _start(rollout, kind)
     known = by_fingerprint(cluster.nodes(), kind)
     if rotation.new not in known:
         del cluster.operations.rotations[kind]
@@ -147,12 +122,7 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     new = known[rotation.new]
     if old := known.get(rotation.old):
         cluster.commit(add_secret(cluster.nodes(), kind, new))
-        roll_out(
-            cluster,
-            f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}",
-            Policy.EVERY_NODE,
-            tokens_changed=True,
-        )
+        rollout.step(f"{'Checking' if rotation.announced else 'Adding'} {kind} token {rotation.new}")
         if file := user_file(cluster.root, kind):
             if current_secret(cluster, kind) == old:
                 switch_token(cluster, file, kind, new)
@@ -162,11 +132,13 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
                 (file_with_token,) = use_token(file, new)
                 return Progress(rotation.new, file_with_token)
         elif kind == "peer":
-            switch_peer_secret(cluster, new)
+            # Otherwise the first node to drop the old secret would reject the rest.
+            cluster.commit(present_peer_secret(cluster.nodes(), new))
+            rollout.step(f"Switching to peer token {rotation.new}")
         else:
             raise usage_error(f"{cluster.root} has no {kind}.toml", hint="restore it to resume the rotation")
         cluster.commit(remove_secrets(cluster.nodes(), kind, [old], new))
-    roll_out(cluster, f"Removing {kind} token {rotation.old}", Policy.EVERY_NODE, tokens_changed=True)
+    rollout.step(f"Removing {kind} token {rotation.old}", withdraws=True)
     del cluster.operations.rotations[kind]
     cluster.commit()
     if others := [name for name in known if name not in (rotation.old, rotation.new)]:
@@ -174,13 +146,8 @@ def advance_rotation(cluster: ClusterDirectory, kind: str, confirmed: bool) -> P
     return Progress(rotation.new)
 
 
-def switch_peer_secret(cluster: ClusterDirectory, secret: str) -> None:
-    """Have all nodes present `secret`. Otherwise the first node to drop the old secret would reject the rest."""
-    cluster.commit(present_peer_secret(cluster.nodes(), secret))
-    roll_out(cluster, f"Switching to peer token {fingerprint(secret)}", Policy.EVERY_NODE)
-
-
-def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
+def _start(rollout: Rollout, kind: str) -> Rotation:
+    cluster = rollout.cluster
     nodes, old = cluster.nodes(), current_secret(cluster, kind)
     if not old or fingerprint(old) not in by_fingerprint(nodes, kind):
         hint = "check " + cmd.TOKEN_LIST(kind=kind) + "; " + cmd.TOKEN_ADD + " creates a first token"
@@ -189,7 +156,7 @@ def _start(cluster: ClusterDirectory, kind: str) -> Rotation:
         )
     new = new_secret()
     changes = add_secret(nodes, kind, new)
-    roll_out(cluster, "Checking the nodes", Policy.EVERY_NODE)
+    rollout.check_nodes()
     rotation = cluster.operations.rotations[kind] = Rotation(fingerprint(old), fingerprint(new))
     cluster.commit(changes)
     return rotation

@@ -11,7 +11,7 @@ from ticketing.config.directory.journal import digest
 from ticketing.config.directory.rebuild import missing_files
 from ticketing.config.load import LoadedNode
 from ticketing.config.named_tokens import tokens_content
-from ticketing.config.replacement import copy_tokens
+from ticketing.config.replacement import copy_secrets
 from ticketing.console.errors import CommandFailed, say
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.inputs.files import read_bytes
@@ -85,7 +85,7 @@ def _update_tokens(cluster: ClusterDirectory, copies: Sequence[LoadedNode], newe
     """Update the files from a host that missed a change. The next revision would make its old tokens valid again."""
     for node in copies:
         if node.settings.node.token_revision < newest.settings.node.token_revision:
-            copy_tokens(cluster, newest, node.file.parent)
+            copy_secrets(cluster, newest, node.file.parent)
             say(
                 f"{node.name} had missed a change of tokens, so its files here now have those of {newest.name}"
             )

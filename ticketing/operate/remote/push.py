@@ -6,12 +6,13 @@ and it stops an outdated copy of the directory from restoring revoked credential
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.advice import Prose
+from ticketing.advice import Prose, cmd
 from ticketing.config.check import check_certificate, check_path
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
@@ -28,9 +29,6 @@ from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.node.state_files import PERMIT, RECORD
 from ticketing.operate.remote import host_certificate, ssh
 from ticketing.paths import exists, is_file
-
-HISTORY_MAX = 200
-"""File versions remembered per node."""
 
 
 class HostPlan(NamedTuple):
@@ -64,12 +62,25 @@ def ssh_target(entry: AdminNodeEntry, settings: PushTable) -> ssh.Target:
     return ssh.Target(entry.ssh, entry.directory.rstrip("/") or f"{REMOTE_FOLDER}/{entry.name}", settings)
 
 
+def remember_local_files(cluster: ClusterDirectory, nodes: Sequence[LoadedNode]) -> None:
+    """Let a push overwrite copies of the present files, however they reached the hosts. The next commit saves this."""
+    for node in nodes:
+        with contextlib.suppress(ConfigError):  # A push reports a missing file.
+            contents = [
+                *(read_bytes(node.file.parent / name) for name in node.managed_files),
+                tokens_content(node.file),
+            ]
+            cluster.operations.pushes.setdefault(node.name, PushHistory()).add(
+                map(digest, filter(None, contents))
+            )
+
+
 def plan_push(
-    cluster: ClusterDirectory, nodes: Sequence[LoadedNode], review: Callable[[HostPlan], None]
+    cluster: ClusterDirectory, nodes: Sequence[LoadedNode], *, force: bool = False
 ) -> list[HostPlan]:
     """Check the local files and the host of every node that has an SSH target. This changes nothing.
 
-    `review` sees each plan before the next host is asked, and raises to refuse it.
+    `force` accepts hosts with files that were not pushed from this directory.
     """
     targets = ssh_targets(cluster.root)
     nodes = [node for node in nodes if node.name in targets]
@@ -77,8 +88,9 @@ def plan_push(
         raise ConfigError(problems)
     plans = []
     for node in nodes:
-        plans.append(plan_host(cluster, node, targets[node.name]))
-        review(plans[-1])
+        plans.append(plan := plan_host(cluster, node, targets[node.name]))
+        if plan.foreign and not force:
+            raise _refusal(plan)
     # A second use of the permit could bootstrap a second domain, so only a first installation receives it.
     if not any(RECORD in plan.remote.state for plan in plans):
         for plan in plans:
@@ -113,8 +125,14 @@ def plan_host(cluster: ClusterDirectory, node: LoadedNode, target: ssh.Target) -
     return plan._replace(foreign=[name for name in plan.changed if remote.digests[name] not in known])
 
 
-def refusal(plan: HostPlan, advice: Prose) -> CommandFailed:
-    """Return the failure for a host with foreign files."""
+def _refusal(plan: HostPlan) -> CommandFailed:
+    advice = (
+        "if somebody has pushed from another copy, run "
+        + cmd.CONFIG_PULL
+        + "; if the file was edited on the host, "
+        + cmd.CONFIG_PUSH(dry_run=True, force=True)
+        + " shows what overwriting it would change"
+    )
     return CommandFailed(
         f"{plan.target} has a version of {', '.join(plan.foreign)} that was not pushed from this directory",
         ExitCode.UNHEALTHY,
@@ -161,9 +179,7 @@ def push(cluster: ClusterDirectory, plans: Sequence[HostPlan]) -> None:
     require_valid_certificates(plans)
     for plan in plans:
         history = cluster.operations.pushes.setdefault(plan.node.name, PushHistory())
-        history.digests = list(dict.fromkeys((*map(digest, plan.files.values()), *history.digests)))[
-            :HISTORY_MAX
-        ]
+        history.add(map(digest, plan.files.values()))
         if plan.changed:
             cluster.commit()  # First, so that a later push recognizes the files of an interrupted one.
             ssh.write(plan.target, plan.changed, plan.remote.digests)

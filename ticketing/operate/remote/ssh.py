@@ -1,4 +1,4 @@
-"""Inspect and write one node directory through the system's `ssh`.
+"""Inspect, read and write one node directory through the system's `ssh`.
 
 Scripts and secrets travel on standard input, never in arguments. The host needs `sh`, coreutils and util-linux.
 """
@@ -80,10 +80,11 @@ stage() {
 publish() { file=$(resolve "$1"); mv -fT "$file.pushing" "$file"; }
 revision() {
     [ -r node.toml ] || return 0
-    tr '\\r' '\\n' <node.toml | while read -r _ first second number tokens _; do
-        [ "$first $second" != "Token revision:" ] || { echo "$number,$tokens"; break; }
+    tr '\\r' '\\n' <node.toml | while read -r _ first second number _; do
+        [ "$first $second" != "Token revision:" ] || { echo "$number"; break; }
     done
 }
+encoded() { if [ -e "$1" ]; then printf +; base64 -w0 <"$1"; else echo -; fi; }
 list() { [ ! -e "$1" ] || ls -A -I lost+found -I '*.pushing' "$1"; }
 """
 
@@ -111,8 +112,8 @@ class RemoteFiles(NamedTuple):
     """The SHA-256 of each requested file, or `absent` or `unreadable`."""
     state: list[str]
     """The names in the state directory."""
-    revision: tuple[int, str] = (0, "")
-    """The token revision in `node.toml`, and its digest."""
+    revision: int = 0
+    """The token revision in `node.toml`."""
 
 
 def inspect(target: Target, names: Iterable[str], state_directory: str) -> RemoteFiles:
@@ -125,9 +126,19 @@ def inspect(target: Target, names: Iterable[str], state_directory: str) -> Remot
     if not words:
         return RemoteFiles(digests, [])  # The directory does not exist yet.
     stamp, *state = words[len(digests) :]
-    number, _, digest = stamp.removeprefix("=").partition(",")
-    revision = (int(number), digest) if number.isdecimal() else (0, "")
+    revision = int(stamp[1:]) if stamp[1:].isdecimal() else 0
     return RemoteFiles(dict(zip(digests, words, strict=False)), state, revision)
+
+
+def read(target: Target, names: Iterable[str]) -> dict[str, bytes | None]:
+    """Return the content of these files, or None for each that is absent."""
+    files: dict[str, bytes | None] = dict.fromkeys(names)
+    words = _run(
+        target, [f'data=$(encoded {_path(name)}); echo {_MARK} "$data"' for name in files], create=False
+    )
+    return files | {
+        name: base64.b64decode(word[1:]) for name, word in zip(files, words, strict=False) if word != "-"
+    }
 
 
 def write(target: Target, files: Mapping[str, bytes], expected: Mapping[str, str]) -> None:

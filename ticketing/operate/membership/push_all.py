@@ -1,0 +1,78 @@
+"""`config push`: send the files that the operator may have edited, after following the cluster's node list."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ticketing.advice import Prose, cmd
+from ticketing.config.credentials.revisions import record_revision
+from ticketing.config.directory.bookkeeping import bookkeeping_warnings
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.console.errors import warn
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.layout import NODE_FILE
+from ticketing.inputs.problems import ConfigError
+from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.reload import ReloadResult, size_problems
+from ticketing.operate.credentials.rollout import Rollout
+from ticketing.operate.membership.adopt import adopt_newest_list
+from ticketing.operate.membership.hosts import pushable
+from ticketing.operate.remote.push import (
+    HostPlan,
+    plan_push,
+    push,
+    require_host_certificates,
+    require_valid_certificates,
+)
+
+
+class Pushed(NamedTuple):
+    """What `push_all` did."""
+
+    plans: list[HostPlan]
+    reloads: list[ReloadResult]
+    """In the order of the plans. A dry run has none."""
+    skipped: dict[str, Prose]
+    """Why a node's host gets nothing, and what to do, by its name."""
+
+
+def push_all(cluster: ClusterDirectory, only: str | None, *, force: bool, dry_run: bool) -> Pushed:
+    """Check every host, then push and reload. The caller holds the lock, unless this is a dry run.
+
+    Args:
+        cluster: The cluster directory.
+        only: The node that `--node` names.
+        force: Push although the directory is outdated, or a host's files were not pushed from it.
+        dry_run: Write nothing.
+
+    """
+    delivery = delivery_for(cluster)
+    replies = () if dry_run else adopt_newest_list(cluster)
+    remote = delivery.remote_nodes(only)
+    survey = delivery.survey(replies) if force or dry_run else delivery.check(replies)
+    if survey.outdated:
+        if not force:
+            raise survey.refusal()
+        survey.warn_of_force()
+    if problems := size_problems(remote, survey.status):
+        raise ConfigError(problems)
+    nodes = pushable(cluster, remote)
+    skipped: dict[str, Prose] = dict.fromkeys(
+        delivery.out_of_reach(cluster.nodes(only)) if remote else (),
+        "which has no SSH target in admin.toml; add one, or copy its files yourself and push to the others with --node",
+    )
+    for name in (node.name for node in remote if node not in nodes):
+        skipped[name] = "whose host is being replaced; finish that with " + cmd.NODE_REPLACE(node=name)
+    plans = plan_push(cluster, nodes, force=force)
+    require_host_certificates(plans, dry_run=dry_run)
+    for text in bookkeeping_warnings(cluster):
+        warn(text)
+    require_valid_certificates(plans)
+    if dry_run:
+        return Pushed(plans, [], skipped)
+    # No host's revision may fall, and a forced push must outrank the nodes that it does not reach.
+    highest = max([survey.revision, *(plan.remote.revision for plan in plans)])
+    record_revision(cluster, above=highest if survey.outdated else highest - 1)
+    plans = [plan._replace(files=plan.files | {NODE_FILE: read_bytes(plan.node.file)}) for plan in plans]
+    push(cluster, plans)
+    return Pushed(plans, Rollout(cluster, delivery, survey).reload(nodes, "configuration pushed"), skipped)
