@@ -55,7 +55,7 @@ def engine(real_mysql_url):
         ("sqlalchemy", False, 1, 4, 5),
         ("pymysql", True, 1, 4, 5),
         ("django-manual", False, 3, 5, 7),
-        ("pymysql", False, 1, 5, 7),
+        ("pymysql", False, 1, 5, 6),
     ],
 )
 def test_round_trips(url, request, monkeypatch, driver, borrowed, own, added, added_on_mysql_with_the_limit):

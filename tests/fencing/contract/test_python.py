@@ -48,8 +48,8 @@ WHOLE_IN_CI = {
 """One form of each driver and ORM. CI runs the short contract for their other forms."""
 TRIPS_ON_MYSQL = {
     "django-manual": 6,
-    "pymysql": 7,
-    "mysqlclient": 7,
+    "pymysql": 6,
+    "mysqlclient": 6,
     "mysqlclient-autocommit": 6,
     "sqlalchemy-connector": 14,  # It pings the server for each new cursor.
 }
