@@ -93,8 +93,6 @@ class FakeCluster:
         self.wall_ms = 1_796_051_000_000
         self.changes: list[dict[str, Any]] = []
         self.transfer_error = ""
-        self.unknown_parameters: set[str] = set()
-        """The parameters of `/v1/locks` that the leader is too old for."""
         self.overrides: dict[str, Any] = {}
         """Fields that replace those of every status."""
         self._orders: dict[str, list[Lock]] = {}
@@ -150,9 +148,7 @@ class FakeCluster:
         if not 1 <= limit <= 1000:
             return error(400, "bad_request", "limit is 1..1000")
         order, prefix = query.get("order", "key"), query.get("prefix", "")
-        if query.keys() & self.unknown_parameters:
-            return error(400, "bad_request", "unknown parameter")
-        text = query.get("search") or query.get("contains", "")
+        text = query.get("search", "")
         found = [lock for lock in self.by(order) if lock.key.startswith(prefix) and text in lock.key]
         if order == "key":
             found = [lock for lock in found if lock.key > query.get("after", "")]
