@@ -6,6 +6,7 @@ from array import array
 from pathlib import Path
 from typing import Any, NoReturn
 
+from tests.cli.fake_broker import TOKEN, FakeTicket, fake_broker
 from tests.cli.nodes.restarting import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from tests.support.fake_admin import error
@@ -29,9 +30,6 @@ scenario.needs_admin_api("node can-stop")
 scenario.needs_admin_api("node stop", "--node", "2")
 scenario.needs_admin_api("node transfer-leader")
 scenario.needs_admin_api("node restart", "--rolling")
-
-
-TOKEN = "1883295816089600"
 
 
 @scenario("node start", 1)
@@ -124,65 +122,9 @@ def _(s):
     return ["bash"]
 
 
-class _Ticket:
-    token = int(TOKEN)
-    domain = "1.00112233445566ff"
-
-    def conservative_remaining(self) -> float:
-        return 29.9
-
-    async def release(self) -> bool:
-        return True
-
-
-class _Broker:
-    """A broker that returns or raises a fixed result."""
-
-    def __init__(self, answer: object = None, *, ready: bool = True) -> None:
-        self._answer = answer
-        self._ready = ready
-
-    async def wait_ready(self, _within_s: float) -> bool:
-        if isinstance(self._answer, TicketError) and self._answer.kind == "auth":
-            raise self._answer
-        return self._ready
-
-    async def inspect(self, key: str) -> KeyState:
-        return KeyState(key, (), 0, 0, None, 1)
-
-    async def acquire(self, *_: object) -> object:
-        if isinstance(self._answer, BaseException):
-            raise self._answer
-        return self._answer
-
-    async def release(self, *_: object) -> object:
-        if isinstance(self._answer, BaseException):
-            raise self._answer
-        return self._answer
-
-    def lock(self, *_, **__):
-        return self
-
-    lock_all = lock
-
-    def _follow(self, _config): ...
-
-    def connection_errors(self):
-        return {}
-
-    async def aclose(self) -> None: ...
-
-
-def fake_broker(s, answer: object = None, *, ready: bool = True) -> None:
-    s.patch.setattr("ticketing.cli.locking.connection.CONNECT_S", 0)
-    s.patch.setattr(
-        "ticketing.cli.locking.connection.TicketBroker", lambda *_, **__: _Broker(answer, ready=ready)
-    )
-
-
 @scenario("acquire", 0)
 def _(s):
-    fake_broker(s, _Ticket())
+    fake_broker(s, FakeTicket())
     return ["k"]
 
 

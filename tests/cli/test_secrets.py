@@ -64,6 +64,8 @@ def test_git_stages_secrets_only_on_purpose(run_cli, tmp_path, staged):
         "status {}",
         "token add --from {}",
         "token remove {} --yes",
+        "config check {}",
+        "config check ticketing-cluster/admin.toml",
         "locks revoke {} --reason r",
         "{}",
     ],

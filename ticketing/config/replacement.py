@@ -15,6 +15,7 @@ import msgspec
 
 from ticketing.advice import Command, cmd
 from ticketing.config.credentials.secret_files import KINDS, secrets_of, set_secrets
+from ticketing.config.directory import gitignore
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import make_folder, write_secret
 from ticketing.config.directory.find import is_running
@@ -123,6 +124,8 @@ def prepare(
             make_folder(draft / STATE_FOLDER)
             if command is not None:
                 write_secret(draft / STATE_FOLDER / REPLACE, msgspec.json.encode(command))
+            if not target.resolve().is_relative_to(root.resolve()):
+                write_secret(draft / gitignore.FILE, gitignore.EVERYTHING)
             _write_configuration(draft, root, source, nodes, name)
             load_node(draft)
             give_all_to_owner(draft, source.file.parent)

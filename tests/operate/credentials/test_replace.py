@@ -46,7 +46,8 @@ def test_move_updates_every_file_and_host(make_hosts, options):
     hosts = make_hosts("ssh")
     hosts.run("config push")
     hosts.ssh_down.add("b.example")
-    hosts.run(f"{REPLACE} --host d.example --no-wait {options}")
+    prepared = Path(hosts.run(f"{REPLACE} --host d.example --no-wait {options}")["folder"])
+    assert (prepared / ".gitignore").exists() == bool(options)  # The cluster directory has its own.
     hosts.leader.join()
     hosts.leader.voters["node-2"] |= {"node_id": "5", "command_id": ""}  # It has also restarted since.
     hosts.run(REPLACE)

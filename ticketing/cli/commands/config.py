@@ -28,7 +28,7 @@ from ticketing.console.words import counted, listed
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.cluster_above import cluster_above_hint
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, NODE_FILE
-from ticketing.inputs.problems import Problem
+from ticketing.inputs.problems import Problem, without_secrets
 from ticketing.operate.confirm import name_cluster
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import restart_needed, size_problems
@@ -322,16 +322,16 @@ def _check_running_node(checked: Checked) -> Checked:
 
 def _problem_json(problem: Problem) -> dict[str, object]:
     return {
-        "file": str(problem.file),
+        "file": without_secrets(str(problem.file)),
         "key": problem.key,
         "line": problem.line or None,
-        "message": problem.message,
+        "message": without_secrets(problem.message),
     }
 
 
 def _file_json(checked: Checked) -> dict[str, object]:
     return {
-        "file": str(checked.file),
+        "file": without_secrets(str(checked.file)),
         "kind": checked.kind,
         "problems": list(map(_problem_json, checked.problems)),
         "warnings": list(map(_problem_json, checked.warnings)),

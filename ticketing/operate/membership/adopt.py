@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ticketing.admin.client import AdminAccess, Reply
+from ticketing.config.directory import gitignore
 from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import digest
 from ticketing.config.directory.rebuild import missing_files
@@ -71,6 +72,8 @@ def rebuild(cluster: ClusterDirectory, ssh_user: str) -> list[Path]:
     if not exists(cluster.root / ADMIN_FILE):
         if not exists(cluster.root / OPERATIONS_FILE):
             _restore_operations(cluster, copies, facts.nodes.generation)
+            if not exists(ignored := cluster.root / gitignore.FILE):  # The whole directory is new.
+                cluster.commit({ignored: gitignore.EVERYTHING})
         _update_tokens(cluster, copies, newest)
     missing = missing_files(cluster, files.nodes, ssh_user)
     for path in missing:

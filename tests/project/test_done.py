@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.cli.fake_broker import TOKEN, fake_broker
 from tests.cli.inspect.forming import waiting
 from tests.cli.scenarios import Setup
-from tests.cli.test_exit_codes import fake_broker
 from tests.deploy.generate import init, pod_hosts
 from tests.operate.credentials.hosts import Hosts
 from tests.support.fake_admin import error, lock, node_status
@@ -21,8 +21,6 @@ from ticketing.client import TicketError
 from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.reports.models import PAGE_MAX
 from tools.cli_reference import contexts
-
-TOKEN = "1883295816089600"
 
 
 class Row(NamedTuple):
