@@ -11,7 +11,7 @@ from ticketing.config.models import NodeFile, TokensFile
 from ticketing.inputs.addresses import ADDRESS_BYTES_MAX
 from ticketing.inputs.client_models import AdminFile, ClientFile
 from ticketing.inputs.contexts import ContextsFile
-from ticketing.inputs.files import FILE_BYTES_MAX, NESTING_MAX
+from ticketing.inputs.files import FILE_BYTES_MAX
 from ticketing.inputs.reader import PROBLEMS_MAX, _fields, field_names
 
 PAGE = Path(__file__).parents[1] / "docs/reference/configuration.md"
@@ -75,7 +75,6 @@ If flags and variables give the addresses, the token and the TLS mode, no `clien
 | Address list | Separated by commas or spaces |
 | Client or admin token | Surrounding whitespace and a byte order mark are ignored. |
 | File | UTF-8, at most {FILE_BYTES_MAX >> 20} MiB; this includes token and TLS files |
-| TOML nesting | At most {NESTING_MAX} nested brackets, and {NESTING_MAX} parts in a dotted key |
 
 An invalid file gives exit code 2, with up to {PROBLEMS_MAX} errors that name the file, line and key.
 """

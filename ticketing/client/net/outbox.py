@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator
 from contextvars import Context
 from struct import Struct
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from ticketing.client.net.acquire_frames import encode_acquire
 from ticketing.client.net.in_flight import InFlight
@@ -21,6 +21,7 @@ from ticketing.client.net.requests import (
     SENT,
     WAIT_OVER,
     Acquire,
+    Carrier,
     Extension,
     Retryable,
 )
@@ -38,9 +39,6 @@ from ticketing.protocol import frames
 from ticketing.protocol.fields import OWNER_BYTES
 from ticketing.units import MS, NEVER_NS, SECOND
 
-if TYPE_CHECKING:
-    from ticketing.client.net.session import Session
-
 WRITE_EARLY = 16
 """This many requests are written before the iteration ends, so that the leader works while the other tasks run."""
 BATCH = 1024
@@ -51,12 +49,25 @@ _pack_id = frames.ID_HEADER.pack
 _owners = Struct(">Q").iter_unpack
 
 
+class Sender(Carrier, Protocol):
+    """The session that owns an outbox."""
+
+    open: bool
+
+    @property
+    def stalls_at_ns(self) -> int:
+        """When the node's silence becomes the reason why acquires are unsent."""
+
+    def count_unread(self, request: Acquire) -> None:
+        """Count an acquire of a crowded session against its window."""
+
+
 class Outbox:
     """Queues, batches and writes the requests of one session."""
 
     def __init__(
         self,
-        session: Session,
+        session: Sender,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
         timer: DeadlineTimer,
