@@ -4,9 +4,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::arguments;
 use crate::config::{Connection, Source};
-use crate::core::Target;
+use crate::core::{KnownAddresses, Target};
 use crate::error::TicketError;
 use crate::tls::{Connector, Tls};
+
+const KEEPING: &str = "keeping the previous connection settings";
 
 #[derive(Default)]
 pub(crate) struct Access(Mutex<State>);
@@ -26,7 +28,8 @@ struct State {
 impl Access {
     pub(crate) fn new(given: Connection, source: Option<Source>) -> Result<Self, TicketError> {
         let mut state = State { given, source, ..State::default() };
-        state.load(true)?;
+        let (addresses, found) = state.read()?;
+        state.apply(addresses, found, true)?;
         Ok(Self(Mutex::new(state)))
     }
 
@@ -43,15 +46,34 @@ impl Access {
         self.state().tls.clone()
     }
 
-    /// Reads the configuration again, and returns the target if it has changed. An invalid file changes nothing.
-    pub(crate) fn reload(&self) -> Option<Target> {
+    /// Reads the configuration again, and returns the target if it has changed. A file changes nothing if it is
+    /// invalid, or if its addresses are neither the present ones nor `known`.
+    pub(crate) fn reload(&self, known: &KnownAddresses) -> Option<Target> {
         let mut state = self.state();
         state.source.as_ref().filter(|source| source.can_be_read_again())?;
         let before = state.target.clone();
-        let problem = state.load(false).err().map(|error| error.to_string()).unwrap_or_default();
-        if !problem.is_empty() && problem != state.problem {
-            log!(Warn, "keeping the previous connection settings: {problem}");
-        }
+        let is_known = |address: &String| before.addresses.contains(address) || known.contains(address);
+        let problem = match state.read() {
+            Ok((addresses, _)) if !addresses.iter().any(is_known) => {
+                let problem = format!(
+                    "the configuration now lists {}, and none of these is a known address of this cluster; restart \
+                     the program to move it to another cluster",
+                    addresses.join(", ")
+                );
+                if problem != state.problem {
+                    log!(Error, "{KEEPING}: {problem}");
+                }
+                problem
+            }
+            read => {
+                let applied = read.and_then(|(addresses, found)| state.apply(addresses, found, false));
+                let problem = applied.err().map(|error| error.to_string()).unwrap_or_default();
+                if !problem.is_empty() && problem != state.problem {
+                    log!(Warn, "{KEEPING}: {problem}");
+                }
+                problem
+            }
+        };
         state.problem = problem;
         (state.target != before).then(|| {
             log!(Info, "using the changed addresses or client token from the configuration");
@@ -61,24 +83,32 @@ impl Access {
 }
 
 impl State {
-    /// Changes nothing if it fails.
-    fn load(&mut self, first: bool) -> Result<(), TicketError> {
-        let found = match &mut self.source {
+    /// Returns the checked addresses, and the other settings.
+    fn read(&mut self) -> Result<(Vec<String>, Connection), TicketError> {
+        let mut found = match &mut self.source {
             Some(source) => source.read(self.given.clone())?,
             None => self.given.clone(),
         };
-        let blame = |error| match &self.source {
+        let addresses = arguments::addresses(found.addrs.take().unwrap_or_default());
+        Ok((addresses.map_err(|error| self.blame(error))?, found))
+    }
+
+    fn blame(&self, error: TicketError) -> TicketError {
+        match &self.source {
             Some(source) => source.blame(&self.given, error),
             None => error,
-        };
-        let addresses = arguments::addresses(found.addrs.unwrap_or_default()).map_err(blame)?;
+        }
+    }
+
+    /// Changes nothing if it fails.
+    fn apply(&mut self, addresses: Vec<String>, found: Connection, first: bool) -> Result<(), TicketError> {
         let mode = found.tls.unwrap_or_default();
         if first || (mode != self.mode && mode.verifies()) {
-            self.tls = Connector::new(&mode).map_err(blame)?.map(Arc::new);
+            self.tls = Connector::new(&mode).map_err(|error| self.blame(error))?.map(Arc::new);
             self.mode = mode;
         }
-        let tokens = arguments::token_spellings(found.token.unwrap_or_default());
-        self.target = Target { addresses, tokens, verified: self.tls.as_ref().is_some_and(|tls| tls.verified) };
+        let token = arguments::client_token(&found.token.unwrap_or_default());
+        self.target = Target { addresses, token, verified: self.tls.as_ref().is_some_and(|tls| tls.verified) };
         Ok(())
     }
 }

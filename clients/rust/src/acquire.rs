@@ -294,18 +294,9 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> Ticket
             };
             TicketError::Conflict { detail: format!("{name} is in use {problem}, or another name") }
         }
-        Outcome::Unsupported => {
-            let feature = if !args.claim.note.is_empty() {
-                "notes"
-            } else if args.claim.needs_readers() {
-                "shared locks and `allow_other_limits`"
-            } else {
-                "key sets and semaphores"
-            };
-            TicketError::Unsupported {
-                detail: format!("cannot acquire '{key}': a node is too old for {feature}; upgrade it"),
-            }
-        }
+        Outcome::Unsupported => TicketError::Unsupported {
+            detail: format!("cannot acquire '{key}': a node is too old for this request; finish the upgrade"),
+        },
         Outcome::Lost | Outcome::Interrupted { .. } | Outcome::Granted(_) => {
             let detail = format!(
                 "the acquire of '{key}' got no reply and may have been granted; treat the lock as not held and retry"

@@ -46,7 +46,7 @@ pub(crate) fn parse(text: &str) -> Result<String, &'static str> {
 
 /// Why `client.toml` must not list this canonical address. Every library and the command agree on that.
 ///
-/// Addresses given in code stay as lenient as released programs expect.
+/// Addresses given in code are not checked this way.
 pub(crate) fn file_problem(address: &str) -> Option<&'static str> {
     let (host, _) = split_address(address).ok()?;
     match host.parse::<IpAddr>() {

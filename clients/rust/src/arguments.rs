@@ -29,6 +29,22 @@ pub(crate) fn quoted(text: &str) -> String {
     format!("'{}…' ({} bytes)", escaped(&bytes[..end]), bytes.len())
 }
 
+/// Shortens each word that has the form of a generated secret, which a user may type in place of a path.
+pub(crate) fn without_secrets(text: &str) -> String {
+    let ends_word = |one: char| !(one.is_ascii_alphanumeric() || "_-".contains(one));
+    let hide = |piece: &str| {
+        let word = piece.trim_end_matches(ends_word);
+        // 32 bytes in Base64 leave four bits for the last character.
+        let generated = word.len() == 43 && word.ends_with(|last| "AEIMQUYcgkosw048".contains(last));
+        if generated && word.contains(char::is_uppercase) && word.contains(char::is_lowercase) {
+            format!("{}...(hidden){}", &word[..4], &piece[word.len()..])
+        } else {
+            piece.to_owned()
+        }
+    };
+    text.split_inclusive(ends_word).map(hide).collect()
+}
+
 fn seconds(value: Duration) -> String {
     format!("{} s", value.as_secs_f64())
 }
@@ -160,12 +176,10 @@ pub(crate) fn addresses(given: Vec<String>) -> Result<Vec<String>, TicketError> 
     Ok(addresses)
 }
 
-/// Returns the client token without padding, then the exact token if that differs.
-///
-/// A deployed token may really end in a space.
-pub(crate) fn token_spellings(token: String) -> Vec<String> {
-    let trimmed = token.trim_matches(address::is_padding).to_owned();
-    if trimmed.is_empty() || trimmed == token { vec![token] } else { vec![trimmed, token] }
+/// Returns the client token without padding, unless it consists of nothing else.
+pub(crate) fn client_token(token: &str) -> String {
+    let trimmed = token.trim_matches(address::is_padding);
+    if trimmed.is_empty() { token } else { trimmed }.to_owned()
 }
 
 pub(crate) fn no_runtime() -> TicketError {

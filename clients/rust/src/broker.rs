@@ -15,7 +15,7 @@ use crate::acquire::{AcquireArgs, acquire};
 use crate::clock::{Clock, MILLISECOND, NEVER, Nanos, nanos, timeout};
 use crate::config::{Connection, Source};
 use crate::core::requests::Claim;
-use crate::core::types::Key;
+use crate::core::types::{CloseKind, CloseReason, Key};
 use crate::core::{Core, Settings, Task};
 use crate::election::drained_but_for_caller;
 use crate::error::TicketError;
@@ -161,8 +161,8 @@ impl TicketBroker {
     ///
     /// # Errors
     ///
-    /// `NotConnected` if no leader answers in five seconds, `Unsupported` if the leader is older than 0.2.0, `Denied`
-    /// for a key outside the client token's scope, and `Busy`, `Auth`, `Closed` or `InvalidInput`.
+    /// `NotConnected` if no leader answers in five seconds, `Denied` for a key outside the client token's scope,
+    /// and `Busy`, `Auth`, `Closed` or `InvalidInput`.
     pub async fn inspect(&self, key: impl AsRef<str>) -> Result<KeyState, TicketError> {
         let key = Key::from(arguments::key(key.as_ref())?);
         inspect::inspect(&self.handle, &key, 0).await
@@ -208,8 +208,8 @@ impl TicketBroker {
     ///
     /// # Errors
     ///
-    /// `Auth` if the cluster rejects the client token, `Closed` if the broker is closed, and `InvalidInput` if
-    /// an address is invalid.
+    /// `Auth` if the cluster rejects the client token, `Unsupported` if its nodes are too old for this library,
+    /// `Closed` if the broker is closed, and `InvalidInput` if an address is invalid.
     pub async fn try_wait_ready(&self, timeout: Duration) -> Result<bool, TicketError> {
         let by = (self.handle.now() + nanos(timeout)).min(NEVER);
         let ready = self.handle.with(|core| core.effects.readiness.clone());
@@ -225,7 +225,8 @@ impl TicketBroker {
                 if core.pool.is_ready() {
                     return Some(Ok(true));
                 }
-                core.pool.refused_token().map(|end| Err(refused(end)))
+                let hopeless = |end: &&CloseReason| matches!(end.kind, CloseKind::Auth | CloseKind::TooOld);
+                core.pool.refusal().filter(hopeless).map(|end| Err(refused(end)))
             });
             if let Some(known) = known {
                 return known;
@@ -244,9 +245,8 @@ impl TicketBroker {
     /// Returns true if the server confirms all currently pending releases and cancels within the timeout.
     ///
     /// True means that no dropped ticket, dropped acquire or `Indeterminate` acquire holds a lock or can still get
-    /// one. If such a cleanup went unconfirmed (it timed out, the runtime shut down, or a legacy server cannot
-    /// cancel), the result is false until its wait and lease must have expired. A failed release that returned an
-    /// error to its caller does not count.
+    /// one. If such a cleanup went unconfirmed (it timed out, or the runtime shut down), the result is false until its
+    /// wait and lease must have expired. A failed release that returned an error to its caller does not count.
     pub async fn settled(&self, timeout: Duration) -> bool {
         let now = self.handle.now();
         let watch = self.handle.with(|core| core.dispatcher.retries.watch(now));
@@ -409,7 +409,9 @@ impl TicketBrokerBuilder {
     /// and `TICKETING_TLS` override the file, and this builder's other methods override both.
     ///
     /// The broker reads the file again before each connection attempt, so a rotated client token, a new CA or new
-    /// addresses need no restart. It ignores an invalid file, and a change to a TLS mode that verifies nothing.
+    /// addresses need no restart. It ignores an invalid file, and a change to a TLS mode that verifies nothing. It
+    /// also ignores a file that lists no known address of its cluster, and logs an error, because that file may
+    /// describe another cluster.
     #[must_use]
     pub fn find_config(self) -> Self {
         self.source(Source::here(None))

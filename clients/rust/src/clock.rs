@@ -1,15 +1,15 @@
 //! The elapsed clock, which ignores clock steps and slewing and keeps counting during suspend.
 //!
 //! On Linux it is `CLOCK_MONOTONIC_RAW` plus the time spent suspended (`CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`).
-//! Elsewhere it is `std::time::Instant`, which may be slewed and may stop during sleep. See
-//! `design/specification.md#clocks`.
+//! Elsewhere it is `std::time::Instant`, which may be slewed and may stop during sleep. A [`SleepDetector`] then
+//! notices the sleep. See `design/specification.md#clocks`.
 
 use std::pin::pin;
 #[cfg(test)]
 use std::sync::Arc;
 #[cfg(test)]
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// A clock reading or a duration, in nanoseconds.
 pub(crate) type Nanos = u64;
@@ -18,6 +18,9 @@ pub(crate) const SECOND: Nanos = 1_000_000_000;
 pub(crate) const MILLISECOND: Nanos = 1_000_000;
 /// Later than any reading.
 pub(crate) const NEVER: Nanos = 1 << 62;
+
+/// Whether the elapsed clock is known to run while the machine sleeps.
+pub(crate) const COUNTS_SLEEP: bool = cfg!(target_os = "linux");
 
 /// The least time that passes here while another machine counts `duration`, if each clock drifts by up to 0.1 %.
 pub(crate) fn less_drift(duration: Nanos) -> Nanos {
@@ -39,6 +42,24 @@ pub(crate) async fn timeout<T>(limit: Duration, work: impl Future<Output = T>) -
         if result.is_some() || began.elapsed() >= limit {
             return result;
         }
+    }
+}
+
+/// Notices that the wall clock has run ahead of the elapsed clock. The machine has then slept, or its clock was set.
+pub(crate) struct SleepDetector {
+    wall: SystemTime,
+    elapsed: Nanos,
+}
+
+impl SleepDetector {
+    pub(crate) fn new(now: Nanos) -> Self {
+        Self { wall: SystemTime::now(), elapsed: now }
+    }
+
+    /// Whether that has happened since the previous call.
+    pub(crate) fn has_jumped(&mut self, now: Nanos) -> bool {
+        let before = std::mem::replace(self, Self::new(now));
+        self.wall.duration_since(before.wall).is_ok_and(|passed| nanos(passed) > now - before.elapsed + SECOND)
     }
 }
 

@@ -7,14 +7,13 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use crate::address::{self, is_padding};
+use crate::arguments::without_secrets;
 use crate::error::TicketError;
 use crate::tls::{Tls, TlsMode};
 
 const FILE: &str = "client.toml";
 const KEYS: [&str; 4] = ["addrs", "token", "token_file", "tls"];
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Limit on nested brackets, and on the parts of a dotted key.
-const NESTING_MAX: usize = 16;
 
 /// Connection settings from one or more sources. This has no `Debug`, because the client token is a secret.
 #[derive(Clone, Default)]
@@ -121,14 +120,7 @@ impl Source {
 
     fn read_file(&mut self, file: &Path) -> Result<Connection, String> {
         let content = self.read_text(file)?;
-        if let Some(line) = too_deep(&content) {
-            return Err(format!("line {line} is nested deeper than the limit of {NESTING_MAX} levels"));
-        }
-        let table: Table = content.parse().map_err(|error: toml::de::Error| {
-            // The error's own text quotes the line, which may hold the client token.
-            let before = error.span().and_then(|span| content.get(..span.start)).unwrap_or_default();
-            format!("line {} is not valid TOML: {}", before.matches('\n').count() + 1, error.message())
-        })?;
+        let table: Table = content.parse().map_err(|error| toml_problem(&content, &error))?;
         if let Some(key) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
             return Err(format!("the key '{key}' is unknown; the keys are {}", KEYS.join(", ")));
         }
@@ -174,45 +166,22 @@ impl Source {
         if content.len() as u64 > FILE_BYTES_MAX {
             return Err("it is larger than 1 MiB; check that this is the right file".to_owned());
         }
-        if content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]) {
-            return Err("it is UTF-16, as Windows PowerShell writes it; save it as UTF-8".to_owned());
-        }
-        let text = String::from_utf8(content).map_err(|_| "it is not UTF-8; save it as UTF-8")?;
+        let text = String::from_utf8(content)
+            .map_err(|_| "it is not UTF-8 text; save it as UTF-8, not as UTF-16 or ANSI")?;
         Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
     }
 }
 
-/// Returns the first line with more nested brackets or key parts than the limit, outside strings and comments.
-fn too_deep(text: &str) -> Option<usize> {
-    let (bytes, mut at, mut depth, mut dots) = (text.as_bytes(), 0, 0_usize, 0);
-    while let Some(&byte) = bytes.get(at) {
-        match byte {
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth = depth.saturating_sub(1),
-            b'.' => dots += 1,
-            b',' | b'=' | b'\n' => dots = 0,
-            b'#' => at += bytes[at..].iter().take_while(|byte| **byte != b'\n').count() - 1,
-            b'"' | b'\'' => at += string_length(&bytes[at..]) - 1,
-            _ => {}
-        }
-        if depth > NESTING_MAX || dots >= NESTING_MAX {
-            return Some(text[..at].matches('\n').count() + 1);
-        }
-        at += 1;
+/// The error's own text quotes the line, which may hold the client token.
+fn toml_problem(content: &str, error: &toml::de::Error) -> String {
+    // Only its message marks the parser's limit on nesting.
+    if error.message().contains("recurs") {
+        return "it is nested too deeply; check that this is the right file".to_owned();
     }
-    None
-}
-
-/// The length of the TOML string at the start of `bytes`, with its quotes.
-fn string_length(bytes: &[u8]) -> usize {
-    let quote = bytes[0];
-    let delimiter = &bytes[..if bytes.starts_with(&[quote; 3]) { 3 } else { 1 }];
-    let mut at = delimiter.len();
-    while at < bytes.len() && !bytes[at..].starts_with(delimiter) {
-        at += if bytes[at] == b'\\' && quote == b'"' { 2 } else { 1 };
-    }
-    // A multi-line string may end in quotes of its own.
-    at + bytes.iter().skip(at).take_while(|byte| **byte == quote).count()
+    let before = error.span().and_then(|span| content.get(..span.start)).unwrap_or_default();
+    let (line, column) =
+        (before.matches('\n').count(), before.chars().rev().take_while(|one| *one != '\n').count());
+    format!("line {}, column {} is not valid TOML: {}", line + 1, column + 1, error.message())
 }
 
 fn tls_mode(text: &str, folder: &Path) -> Tls {
@@ -226,7 +195,7 @@ fn tls_mode(text: &str, folder: &Path) -> Tls {
 
 fn invalid(value: String) -> TicketError {
     let range = "a valid client.toml or its directory; name it, or set TICKETING_CONFIG or TICKETING_ADDRS";
-    TicketError::InvalidInput { field: "config", value, range: range.to_owned() }
+    TicketError::InvalidInput { field: "config", value: without_secrets(&value), range: range.to_owned() }
 }
 
 #[cfg(test)]
@@ -291,7 +260,7 @@ mod tests {
                         None => tls_mode(case["tls"].as_str().unwrap(), &root),
                     };
                     case["addrs"] == serde_json::json!(target.addresses)
-                        && case["token"] == target.tokens[0]
+                        && case["token"] == target.token
                         && source.read(Connection::default()).unwrap().tls == Some(tls)
                 }
                 (Err(error @ TicketError::InvalidInput { .. }), Some(text)) => {
@@ -309,19 +278,22 @@ mod tests {
 
     #[test]
     fn an_invalid_file_is_named_without_its_secret() {
+        let secret = format!("Abcd-s3cret_{}", "w".repeat(31));
         for (content, problem) in [
-            ("addrs = ['a']\ntoken = s3cret", "line 2"),
+            ("addrs = ['a']\ntoken = s3cret", "line 2, column 9"),
             ("addrs = ['a']\ntokn = 's3cret'", "'tokn' is unknown"),
             ("token = 's3cret'", "addrs must list"),
             ("addrs = ['a']\ntoken = 's3cret'\ntoken_file = 't'", "cannot be combined"),
             ("addrs = ['a']\ntls = false", "tls must be text"),
             ("addrs = ['a:0']", "port"),
+            (&format!("addrs = 'a'\ntoken_file = '{secret}'"), "Abcd...(hidden)"),
+            (&format!("addrs = 'a'\ntls = '{secret}'"), "Abcd...(hidden)"),
             ("addrs = []", "at least one"),
             ("addrs = ['a']\ntls = 'ca.pem'", "cannot load the CA file"),
-            (&format!("addrs = ['a']\n{}a = 1", "a.".repeat(16)), "line 2 is nested deeper than the limit of 16"),
-            (&format!("{}a = 1", "a.".repeat(15)), "'a' is unknown"),
-            (&format!("addrs = {}", "[".repeat(100_000)), "nested deeper"),
-            (&format!("a = \"\"\"\n\\\"\"\"\"\" # '\nb = {}", "{".repeat(17)), "line 3 is nested deeper"),
+            (&format!("{}a = 1", "a.".repeat(100_000)), "nested too deeply"),
+            (&format!("[{}a]", "a.".repeat(100_000)), "nested too deeply"),
+            (&format!("addrs = {}", "[".repeat(100_000)), "nested too deeply"),
+            (&format!("addrs = {}", "{a = ".repeat(100_000)), "nested too deeply"),
             (&"#".repeat((1 << 20) + 1), "larger than 1 MiB"),
         ] {
             let error = read("invalid", &[(FILE, content)], &[]).err().unwrap();
@@ -333,12 +305,24 @@ mod tests {
     }
 
     #[test]
-    fn the_nesting_limit_spares_strings_and_comments() {
-        let deep = "[{.".repeat(20);
-        for token in [format!("'{deep}'"), format!("\"\\\"{deep}\""), format!("'''\n'{deep}''''")] {
-            let content = format!("# {deep}\naddrs = ['a']\ntoken = {token}");
-            assert!(read("spared", &[(FILE, &content)], &[]).unwrap().token.unwrap().contains(&deep));
+    fn a_changed_file_counts_only_if_it_shares_an_address_with_the_cluster() {
+        let file = std::env::temp_dir().join(format!("ticketing-config-{}-changed", std::process::id()));
+        let write =
+            |addrs: &str| std::fs::write(&file, format!("addrs = '{addrs}'\ntoken = 'of {addrs}'")).unwrap();
+        write("a:1");
+        let access = crate::access::Access::new(Connection::default(), Some(Source::only(&file))).unwrap();
+        let mut known = crate::core::KnownAddresses::default();
+        known.add("announced:1");
+        for (addrs, followed) in [("b:1", "a:1"), ("a:1,b:1", "a:1,b:1"), ("announced:1", "announced:1")] {
+            write(addrs);
+            access.reload(&known);
+            let target = access.target();
+            assert_eq!(
+                (target.addresses.join(","), target.token),
+                (followed.to_owned(), format!("of {followed}"))
+            );
         }
+        std::fs::remove_file(file).unwrap();
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub enum TicketErrorKind {
     Closed,
     /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
     Conflict,
-    /// Not acquired: some node is too old for this kind of request.
+    /// The nodes are too old for this library, or one of them is too old for this request.
     Unsupported,
     /// A key is outside the client token's prefixes. The request had no effect.
     Denied,
@@ -158,7 +158,7 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: some node is too old for this kind of request.
+    /// The nodes are too old for this library, or one of them is too old for this request.
     #[error("{detail}")]
     Unsupported {
         /// A one-line description.

@@ -136,11 +136,6 @@ async fn ask_leader(
                 (*session, *inspection) =
                     (core.pool.leader_session(), core.inspect(key, version, token, handle.now()));
             }
-            if inspection.is_none() && core.pool.is_ready() {
-                return Err(TicketError::Unsupported {
-                    detail: failed("the leader is too old; upgrade all nodes"),
-                });
-            }
             Ok(())
         })?;
         let Some(open) = inspection.clone() else {

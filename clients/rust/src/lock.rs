@@ -33,7 +33,7 @@ const NESTED_HINT: &str = "release that ticket first, or pass a reference to it"
 /// [`semaphore`](crate::TicketBroker::semaphore). Await it to get a [`Ticket`].
 ///
 /// It keeps its queue position when the leader changes. Dropping the future cancels the request. The errors are
-/// those of [`acquire`](crate::TicketBroker::acquire), plus `Conflict` and `Unsupported`. `Indeterminate` occurs
+/// those of [`acquire`](crate::TicketBroker::acquire), plus `Conflict`. `Indeterminate` occurs
 /// only if a lost request could not be cancelled within the wait.
 ///
 /// Locks are not reentrant. A task that waits for a key that it holds queues behind itself: the crate logs a warning,
@@ -138,8 +138,7 @@ impl Lock {
     /// Up to 65,535 readers hold a key together, each with its own lease and fencing token. A plain lock or a key set
     /// is the writer. All wait in one queue, so a waiting writer stops later readers. A reader never upgrades.
     ///
-    /// The request fails with `InvalidInput` for a key set or semaphore, and with `Unsupported` while a node is older
-    /// than 0.2.0.
+    /// The request fails with `InvalidInput` for a key set or semaphore.
     pub fn shared(self, shared: bool) -> Self {
         Self { shared, ..self }
     }
@@ -148,15 +147,14 @@ impl Lock {
     /// instead of failing with `Conflict`. The default is false.
     ///
     /// The request is granted when its own limit and every holder's allow it. It fails with `InvalidInput` for a
-    /// lock, and with `Unsupported` while a node is older than 0.2.0.
+    /// lock.
     pub fn allow_other_limits(self, allow_other_limits: bool) -> Self {
         Self { allow_other_limits, ..self }
     }
 
     /// Attaches text to the grant, which [`inspect`](crate::TicketBroker::inspect) and operators see.
     ///
-    /// The request fails with `InvalidInput` for more than 256 bytes or a control character, and with `Unsupported`
-    /// if the leader is older than 0.2.0.
+    /// The request fails with `InvalidInput` for more than 256 bytes or a control character.
     pub fn note(self, note: impl Into<String>) -> Self {
         Self { note: note.into(), ..self }
     }

@@ -57,8 +57,11 @@ impl Once {
     /// Runs `work` under the job's key and returns its result. Returns `None` if another call has taken this run, or
     /// if the previous run still holds the key. The latter logs a warning.
     ///
-    /// The call releases the key in the background, so finished work always returns its result. As under any lock, the
-    /// work must watch [`Ticket::wait_lost`]. Dropping the future drops the work, and the run stays taken.
+    /// The call waits up to five seconds for the leader to confirm the key's release, so the process may be frozen as
+    /// soon as it returns. Without that confirmation it logs a warning, and finished work still returns its result.
+    ///
+    /// As under any lock, the work must watch [`Ticket::wait_lost`]. Dropping the future drops the work, and the
+    /// run stays taken.
     ///
     /// # Errors
     ///
@@ -68,7 +71,14 @@ impl Once {
     /// lease, and `Auth`, `Denied`, `Conflict` and `Closed`, come at once.
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Ticket) -> T) -> Result<Option<T>, TicketError> {
         let Some(ticket) = self.take().await? else { return Ok(None) };
-        Ok(Some(work(&ticket).await))
+        let result = work(&ticket).await;
+        // After a loss there is nothing to wait for, and a closing broker sends the release of a dropped ticket.
+        if !ticket.lost() && !self.handle.with(|core| core.pool.closing) {
+            if let Err(error) = ticket.release().await {
+                log!(Warn, "{error}");
+            }
+        }
+        Ok(Some(result))
     }
 
     async fn take(&self) -> Result<Option<Ticket>, TicketError> {
@@ -124,7 +134,7 @@ impl Tries<'_> {
             };
             let may_repeat = match (error.kind(), cleanup) {
                 (_, Some(cleanup)) => self.confirm(cleanup).await,
-                // Nothing can cancel this try, as on a legacy server.
+                // The broker is closing, so nothing can confirm that this try holds nothing.
                 (TicketErrorKind::Indeterminate, None) => false,
                 (kind, None)
                     if kind == TicketErrorKind::Busy || error.is_unavailable() || error.is_not_queued() =>

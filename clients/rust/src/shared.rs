@@ -276,6 +276,7 @@ pub(crate) fn refused(end: &CloseReason) -> TicketError {
             TicketError::Auth { detail: TOKEN_WITHHELD.to_owned() }
         }
         CloseKind::Auth => TicketError::Auth { detail: end.detail.clone() },
+        CloseKind::TooOld => TicketError::Unsupported { detail },
         CloseKind::Domain => TicketError::Protocol { detail },
         CloseKind::Protocol => TicketError::Protocol { detail: hinted },
         CloseKind::Tls | CloseKind::Io | CloseKind::Handover | CloseKind::Closed | CloseKind::Redial => {

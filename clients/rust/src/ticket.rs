@@ -125,7 +125,7 @@ impl Ticket {
         self.state.token
     }
 
-    /// The grant's domain as `<first token>.<16 hex digits>`, or `None` for a legacy (0.3.0) server.
+    /// The grant's domain as `<first token>.<16 hex digits>`. Only a fake ticket has none.
     #[must_use]
     pub fn domain(&self) -> Option<&str> {
         self.state.domain.as_deref()

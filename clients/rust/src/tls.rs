@@ -74,6 +74,7 @@ struct Current {
 }
 
 fn unusable(detail: String) -> TicketError {
+    let detail = crate::arguments::without_secrets(&detail);
     TicketError::Io { detail: format!("tls: {detail}") }
 }
 

@@ -203,14 +203,10 @@ impl Acquires {
         let wait = match request.wait_end {
             0 => 0,
             end if end > env.now => (end - env.now).min(WAIT_MAX * SECOND),
-            _ if session.inspection() => 1,
-            _ => return self.give_up(env, id),
+            _ => 1,
         };
         if session.in_doubt {
             return self.route(env, id);
-        }
-        if !session.supports(&request.claim) {
-            return self.complete(env.effects, id, Outcome::Unsupported);
         }
         match new_owner(&mut self.owners) {
             Ok(owner) => {

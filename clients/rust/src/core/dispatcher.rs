@@ -96,7 +96,7 @@ impl Dispatcher {
         self.acquires.note_leader(env);
         // Releases go first, so that an acquire does not find its key held by an earlier ticket. They do not wait for
         // a session that is free of doubt, because a process that keeps freezing never has one.
-        if env.pool.is_ready() || env.pool.leader_session().is_some() {
+        if env.pool.leader_session().is_some() {
             self.retries.follow_leader(env);
             self.retries.route_waiting(env);
         }
@@ -151,17 +151,11 @@ impl Dispatcher {
             lost.resumable |=
                 handover && self.acquires.requests.get(&lost.request).is_some_and(|one| one.claim.resumable);
             if let Some(reason) = session.close_reason.as_ref().filter(|reason| reason.kind == CloseKind::Auth) {
-                // A legacy server rejects the client token late, but it has processed no request. Other servers do
-                // this when the token is removed, and a grant may then exist that this client cannot cancel.
-                if session.extended {
-                    self.retries.mark_uncertain(lost.expires_by);
-                }
-                self.acquires.complete(env.effects, lost.request, Outcome::Refused(reason.clone()));
-            } else if session.extended {
-                self.cancel_lost(env, lost, session.domain.clone());
-            } else {
+                // The client token was removed, so a grant may exist that this client cannot cancel.
                 self.retries.mark_uncertain(lost.expires_by);
-                self.acquires.complete(env.effects, lost.request, Outcome::Lost);
+                self.acquires.complete(env.effects, lost.request, Outcome::Refused(reason.clone()));
+            } else {
+                self.cancel_lost(env, lost, session.domain.clone());
             }
         }
         let backlog = session.window.take_backlog().into_iter().map(Item::Acquire);
@@ -204,14 +198,10 @@ impl Dispatcher {
         }
     }
 
-    /// Cancels a sent acquire on its own session. A legacy server cancels only when the session closes.
+    /// Cancels a sent acquire on its own session.
     fn cancel_sent(&mut self, env: &mut Env, id: SessionId, owner: u64, key: Key) {
         let Some(session) = env.pool.sessions.get_mut(&id) else { return };
         let expires_by = session.abandon(owner, env.now);
-        if !session.extended {
-            self.retries.mark_uncertain(expires_by);
-            return env.pool.close_session(id, CloseKind::Closed, "a request was cancelled");
-        }
         let cancel =
             Retry::cancel(owner, key.clone(), session.domain.clone(), env.now + RETRY_TIMEOUT, expires_by);
         if self.retries.submit(env, Retry { fatal: true, session: Some(id), ..cancel }).is_none() {
@@ -275,26 +265,18 @@ impl Dispatcher {
 
     /// Writes all pending cleanup to the leader as the runtime shuts down. Repeating a frame is harmless.
     pub(super) fn flush_on_exit(&mut self, env: &mut Env) {
-        let Some(session) = env.pool.leader.choose_for_retry() else { return };
-        let extended = env.pool.sessions.get(&session).is_some_and(|session| session.extended);
+        let Some(session) = env.pool.leader_session() else { return };
         let mut out = Vec::new();
         for request in self.acquires.requests.values() {
-            match request.state {
-                State::Sent(_, owner) if extended => {
-                    frames::encode_cancel(&mut out, owner, request.claim.key.as_bytes())
-                }
-                // A legacy server cancels only when the session closes, so its socket must not stay open.
-                State::Sent(..) => return,
-                _ => {}
+            if let State::Sent(_, owner) = request.state {
+                frames::encode_cancel(&mut out, owner, request.claim.key.as_bytes());
             }
         }
         for retry in self.retries.open().values() {
             match retry.operation {
                 Operation::Release => frames::encode_release(&mut out, retry.number, retry.key.as_bytes()),
-                Operation::Cancel if extended => {
-                    frames::encode_cancel(&mut out, retry.number, retry.key.as_bytes())
-                }
-                Operation::Cancel | Operation::Extend(_) => {}
+                Operation::Cancel => frames::encode_cancel(&mut out, retry.number, retry.key.as_bytes()),
+                Operation::Extend(_) => {}
             }
         }
         self.exit_session = Some(session);

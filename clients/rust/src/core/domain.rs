@@ -21,6 +21,8 @@ pub(crate) enum Verdict {
     Newer,
     /// The session must not be used.
     Older,
+    /// The banner names no domain.
+    Unstated,
     /// The session must close: its domain reuses the current first token or has an implausible date.
     Refused(String),
 }
@@ -47,11 +49,9 @@ impl Domains {
     }
 
     /// Compares a banner's domain with the current one and adopts it if it is newer.
-    ///
-    /// Legacy servers announce no domain. They are used only until some server announces one.
     pub(crate) fn observe(&mut self, banner: &Banner, allow_ahead: bool) -> Verdict {
         let Some(domain) = &banner.domain else {
-            return if self.current.is_none() { Verdict::Followed } else { Verdict::Older };
+            return Verdict::Unstated;
         };
         if self.current.as_deref() == Some(domain) {
             return Verdict::Followed;

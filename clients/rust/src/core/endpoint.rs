@@ -29,10 +29,10 @@ pub(super) struct Endpoint {
     pub(super) failures: u32,
     /// When the latest of those ended.
     pub(super) failed_at: Option<Nanos>,
-    /// How often this address rejected the client token. It selects the next spelling to try.
-    pub(super) rejections: usize,
     /// Skip the current back-off, because this node has just become the leader.
     pub(super) urgent: bool,
+    /// No session has opened since a redial, which often meets a node that is down.
+    pub(super) redialled: bool,
     pub(super) backoff: Nanos,
     pub(super) last_error: Option<CloseReason>,
     /// When the session that just closed had opened.
@@ -52,24 +52,23 @@ impl Endpoint {
         let lasted = self.opened.take().map(|opened| now.saturating_sub(opened));
         if self.last_error.as_ref().is_some_and(|error| error.kind == CloseKind::Redial) {
             // The redial timer has already paced this attempt, and cut short a session that might have lasted.
-            self.backoff = first;
+            (self.backoff, self.redialled) = (first, true);
             return 0;
         }
         // A shorter session does not reset the back-off, so a flapping server is not flooded.
         if lasted.is_some_and(|lasted| lasted >= SECOND) {
             self.backoff = first;
         }
+        self.redialled &= lasted.is_none();
         self.failures = if lasted.is_some() { 0 } else { self.failures + 1 };
         self.failed_at = (self.failures > 0).then_some(now);
-        self.refusal = self.last_error.clone().filter(|error| {
-            matches!(error.kind, CloseKind::Auth | CloseKind::Protocol | CloseKind::Domain | CloseKind::Tls)
-        });
+        self.refusal = self.last_error.clone().filter(|error| error.kind.is_permanent());
         // Apply jitter after the cap, so that clients stay spread out during a long outage.
         let delay = random.jitter(self.backoff);
         self.backoff = (self.backoff * 2).min(longest);
         let detail = self.last_error.as_ref().map_or("", |error| &error.detail);
         let message = format!("{}: {detail}; reconnecting in {:.1} s", self.address, delay as f64 / SECOND as f64);
-        if self.failures <= 1 {
+        if self.failures <= 1 && !self.redialled {
             log!(Warn, "{message}");
         } else {
             log!(Info, "{message}");

@@ -20,8 +20,6 @@ pub(super) struct LeaderTracker {
     last_resort: Option<SessionId>,
     /// Usable sessions whose role is unknown.
     unknown: Vec<SessionId>,
-    /// The legacy sessions in `unknown`. Legacy servers send no hints, so any of them can stand in for the leader.
-    legacy: Vec<SessionId>,
     rotation: usize,
 }
 
@@ -31,13 +29,13 @@ impl LeaderTracker {
         self.address.as_deref()
     }
 
-    /// The best session to the node that a hint names, even if it is in doubt.
+    /// The best session to the node that a hint names, even if it is in doubt. It suits requests that are safe to repeat.
     pub(super) fn last_resort(&self) -> Option<SessionId> {
         self.last_resort
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.session.is_some() || !self.legacy.is_empty()
+        self.session.is_some()
     }
 
     /// Applies a hint from session `source`. Returns whether a usable session reaches the named node.
@@ -93,22 +91,15 @@ impl LeaderTracker {
         self.last_resort = best.map(|(id, _)| *id);
         self.session = best.filter(|(_, one)| !one.in_doubt).map(|(id, _)| *id);
         self.unknown = with_role(Role::Unknown).filter(|(_, one)| !one.in_doubt).map(|(id, _)| *id).collect();
-        self.legacy = self.unknown.iter().copied().filter(|id| !sessions[id].extended).collect();
     }
 
     /// Picks the leader's session. Without one, and unless `leader_only`, rotates over nodes of unknown role.
     pub(super) fn choose(&mut self, leader_only: bool) -> Option<SessionId> {
-        let candidates = if leader_only { &self.legacy } else { &self.unknown };
-        if self.session.is_some() || candidates.is_empty() {
+        if self.session.is_some() || leader_only || self.unknown.is_empty() {
             return self.session;
         }
         self.rotation = self.rotation.wrapping_add(1);
-        Some(candidates[self.rotation % candidates.len()])
-    }
-
-    /// Picks the session for a request that is safe to repeat. One in doubt is better than none.
-    pub(super) fn choose_for_retry(&mut self) -> Option<SessionId> {
-        self.choose(true).or(self.last_resort)
+        Some(self.unknown[self.rotation % self.unknown.len()])
     }
 
     pub(super) fn has_route(&self) -> bool {
@@ -118,8 +109,5 @@ impl LeaderTracker {
 
 /// Whether a session is open and belongs to the current domain.
 fn usable(session: &Session, domains: &Domains) -> bool {
-    if !session.open || domains.is_superseded(session.domain.as_ref()) {
-        return false;
-    }
-    if session.extended { session.domain.is_some() } else { domains.current().is_none() }
+    session.open && session.domain.is_some() && !domains.is_superseded(session.domain.as_ref())
 }

@@ -14,7 +14,7 @@ use crate::protocol::fields::{LEASE_MAX, escaped};
 pub(crate) struct LeaseState {
     pub(crate) key: Key,
     pub(crate) token: u64,
-    /// `None` for a legacy server.
+    /// `None` for a release by key and token.
     pub(crate) domain: Option<DomainName>,
     inner: Mutex<Inner>,
     /// Notified when a release or extension finishes, and when the ticket is given up or its domain ends.
@@ -111,8 +111,11 @@ impl LeaseState {
         inner.lost = true;
         let extend_until = std::mem::take(&mut inner.extend_until);
         if extend_until > 0 {
-            let remedy =
-                if now >= extend_until { "raise `auto_extend_for`" } else { "do not block the broker's runtime" };
+            let remedy = if now >= extend_until {
+                "raise `auto_extend_for`, because the work outlasted that limit on extension"
+            } else {
+                "do not block the broker's runtime"
+            };
             log!(
                 Warn,
                 "the lease of '{}' was lost while its ticket was in use, so another client may hold the key; stop the \

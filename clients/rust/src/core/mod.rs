@@ -13,6 +13,7 @@ mod env;
 mod explanations;
 mod handover;
 pub(crate) mod inspections;
+mod known;
 mod leader;
 pub(crate) mod lease;
 mod markers;
@@ -41,6 +42,7 @@ pub(crate) use self::effects::{Deferred, Task};
 use self::env::Env;
 pub(crate) use self::handover::HANDOVER;
 use self::inspections::Inspection;
+pub(crate) use self::known::KnownAddresses;
 use self::lease::{Inner, LeaseState};
 use self::pool::{Pool, PoolEvent};
 pub(crate) use self::pool::{Settings, Target};
@@ -202,10 +204,10 @@ impl Core {
         self.step(now, |dispatcher, env| dispatcher.retries.submit(env, retry))
     }
 
-    /// Sends `I` to the leader. Returns `None` without a leader that supports it.
+    /// Sends `I` to the leader. Returns `None` without a leader.
     pub(crate) fn inspect(&mut self, key: &Key, version: u64, token: u64, now: Nanos) -> Option<Arc<Inspection>> {
         let (leader, id) = (self.pool.leader_session()?, self.pool.new_id() | OWNER_TOP_BIT);
-        let session = self.pool.sessions.get_mut(&leader).filter(|session| session.inspection())?;
+        let session = self.pool.sessions.get_mut(&leader)?;
         let inspection = Arc::default();
         if session.inspections.add(id, key.clone(), &inspection) {
             let mut frame = Vec::new();

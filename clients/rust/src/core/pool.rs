@@ -11,6 +11,7 @@ use super::checks::CHECK_TIMEOUT;
 use super::domain::{Domains, Verdict};
 use super::endpoint::Endpoint;
 use super::handover::Handover;
+use super::known::KnownAddresses;
 use super::leader::{LeaderTracker, Sessions};
 use super::redial::RedialTimer;
 use super::requests::RETRY_TIMEOUT;
@@ -33,8 +34,7 @@ const REPLACED_MAX: usize = 16;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) addresses: Vec<String>,
-    /// The spellings of the client token, in the order to try them.
-    pub(crate) tokens: Vec<String>,
+    pub(crate) token: String,
     /// Whether TLS verifies server names.
     pub(crate) verified: bool,
 }
@@ -67,6 +67,7 @@ pub(super) enum PoolEvent {
 pub(crate) struct Pool {
     pub(crate) settings: Settings,
     pub(crate) domains: Domains,
+    pub(crate) known: KnownAddresses,
     /// The broker accepts no new requests and dials no new addresses.
     pub(crate) closing: bool,
     /// The broker grants no new tickets, and closes at this time or when the last one ends.
@@ -97,6 +98,7 @@ impl Pool {
         Self {
             settings,
             domains: Domains::default(),
+            known: KnownAddresses::default(),
             closing: false,
             draining: None,
             connections: Vec::new(),
@@ -163,10 +165,10 @@ impl Pool {
         self.outage_reported || self.is_disconnected()
     }
 
-    /// Any byte from the leader ends a reported outage. A legacy server stands in for the leader.
+    /// Any byte from the leader ends a reported outage.
     pub(super) fn heard_from(&mut self, id: SessionId) {
         if self.outage_reported {
-            let leads = |one: &Session| one.open && (one.role == Role::Leader || !one.extended);
+            let leads = |one: &Session| one.open && one.role == Role::Leader;
             self.outage_reported = !self.sessions.get(&id).is_some_and(leads);
         }
     }
@@ -243,7 +245,8 @@ impl Pool {
 
     /// Uses new settings for later dials. Open sessions stay open.
     pub(super) fn reconfigure(&mut self, target: Target) {
-        let new_token = target.tokens != self.settings.target.tokens;
+        let new_token = target.token != self.settings.target.token;
+        self.settings.target.addresses.iter().for_each(|address| self.known.add(address));
         self.settings.target = target;
         if !self.is_running() {
             return;
@@ -251,7 +254,7 @@ impl Pool {
         for one in &mut self.connections {
             one.retired |= one.configured && !self.settings.target.addresses.contains(&one.address);
             if new_token {
-                (one.rejections, one.refusal, one.urgent) = (0, None, true);
+                (one.refusal, one.urgent) = (None, true);
             }
             self.events.push_back(PoolEvent::Wake(one.wake.clone()));
         }
@@ -310,7 +313,7 @@ impl Pool {
         let connection = find(&mut self.connections, id)?;
         connection.session = Some(session_id);
         connection.urgent = false;
-        let token = self.settings.target.tokens[connection.rejections % self.settings.target.tokens.len()].clone();
+        let token = self.settings.target.token.clone();
         let hello = self.settings.hello.clone();
         self.sessions
             .insert(session_id, Session::new(id, connection.address.clone(), token, hello, dial_began, now));
@@ -328,13 +331,6 @@ impl Pool {
         let connection = find(&mut self.connections, id)?;
         connection.last_error = error.or(connection.last_error.take());
         let delay = connection.back_off(self.settings.backoff, &mut self.random, now);
-        if connection.refusal.as_ref().is_some_and(|reason| reason.kind == CloseKind::Auth) {
-            connection.rejections += 1;
-            if connection.rejections < self.settings.target.tokens.len() {
-                connection.refusal = None;
-                return Some(0);
-            }
-        }
         connection.attempted = connection.failures > 0;
         self.events.push_back(PoolEvent::RoutesChanged);
         if !connection.configured
@@ -497,6 +493,8 @@ impl Pool {
         match event {
             StatusEvent::Ready => self.on_ready(id, now),
             StatusEvent::LeaderHint(address) => {
+                // A node sends a hint only after an election, so even the former leader is worth a fast search.
+                self.redial = RedialTimer::default();
                 if self.sessions.get(&id).is_some_and(|one| one.node() != address) {
                     self.begin_handover(id, now);
                 }
@@ -535,7 +533,7 @@ impl Pool {
 
     /// Begins a handover if this session was the leader's. Its node has just said that it does not lead.
     fn begin_handover(&mut self, id: SessionId, now: Nanos) {
-        let Some(session) = self.sessions.get(&id).filter(|one| one.extended && one.role == Role::Leader) else {
+        let Some(session) = self.sessions.get(&id).filter(|one| one.role == Role::Leader) else {
             return;
         };
         self.handover = Some(Handover { began: now, from: session.node().to_owned() });
@@ -595,8 +593,7 @@ impl Pool {
 
     /// Whether the hinted leader has no domain. If it cannot rejoin, it will never name its successor.
     fn leader_has_restarted(&self) -> bool {
-        let mut without_domain =
-            self.sessions.values().filter(|one| one.open && one.extended && one.domain.is_none());
+        let mut without_domain = self.sessions.values().filter(|one| one.open && one.domain.is_none());
         without_domain.any(|one| self.leader.address() == Some(one.node()))
     }
 
@@ -637,6 +634,7 @@ impl Pool {
         self.events.push_back(PoolEvent::SessionOpened(session.address.clone()));
         connection.attempted = true;
         connection.node = Some(session.node().to_owned());
+        self.known.add(session.node());
         connection.refusal = None;
         self.refusal = None;
         // A banner's domain counts only once its node names a serving leader.
@@ -650,6 +648,7 @@ impl Pool {
             return;
         }
         if self.leader.address() != Some(address) {
+            self.known.add(address);
             self.connections
                 .iter_mut()
                 .for_each(|one| one.urgent |= one.session.is_none() && one.node() == address);
@@ -666,14 +665,14 @@ impl Pool {
         let Some(banner) = self.sessions.get(&id).and_then(|session| session.banner.as_ref()) else {
             return false;
         };
-        if banner.extended && banner.domain.is_none() {
-            // The node joined a domain after it sent its banner. Reconnect to learn which one.
-            self.close_session(id, CloseKind::Io, "the node has joined a domain");
-            return false;
-        }
         match self.domains.observe(banner, self.settings.allow_future_domain) {
             Verdict::Followed => true,
             Verdict::Older => false,
+            Verdict::Unstated => {
+                // The node joined a domain after it sent its banner. Reconnect to learn which one.
+                self.close_session(id, CloseKind::Io, "the node has joined a domain");
+                false
+            }
             Verdict::Refused(reason) => {
                 self.close_session(id, CloseKind::Domain, &reason);
                 false

@@ -62,11 +62,6 @@ impl Claim {
         if self.limit == SHARED { 0 } else { self.limit }
     }
 
-    /// Whether only a `+r` server can serve this request.
-    pub(crate) fn needs_readers(&self) -> bool {
-        self.limit == SHARED || self.other_limits
-    }
-
     /// Whether this is a key set, a permit, a shared lock or has a note, which only `W` can request.
     pub(crate) fn needs_scheduling(&self) -> bool {
         self.limit > 0 || self.keys.len() > self.key.len() || !self.note.is_empty()
@@ -132,7 +127,7 @@ pub(crate) enum Outcome {
     Denied,
     /// `K`, or `J` with the limit in use (0 for a lock).
     Conflict(Option<u16>),
-    /// `U`, or a server whose banner lacks the feature.
+    /// `U`
     Unsupported,
     /// The wait ended before anything was sent, or at a node that then failed a leader check.
     WaitExpired,

@@ -78,11 +78,7 @@ impl Retries {
             // A superseded domain never returns, so it holds no locks.
             return self.complete(env, id, Response::NotHeld);
         }
-        // Legacy servers support only releases.
-        let supports = |id: &SessionId| {
-            retry.operation == Operation::Release || env.pool.sessions.get(id).is_some_and(|one| one.extended)
-        };
-        retry.session = env.pool.leader.choose_for_retry().filter(supports);
+        retry.session = env.pool.leader_session();
         retry.fatal = false;
         match retry.session {
             Some(session) => env.pool.enqueue(session, Item::Retry(id)),

@@ -67,6 +67,8 @@ pub(crate) enum CloseKind {
     Auth,
     /// The server violated the protocol.
     Protocol,
+    /// The node lacks a feature that this library needs.
+    TooOld,
     /// The server announced a domain that this client must not follow. The detail says what to do.
     Domain,
     /// Certificate verification failed.
@@ -79,4 +81,11 @@ pub(crate) enum CloseKind {
     Closed,
     /// The pool closed the session to look for the leader behind a load balancer.
     Redial,
+}
+
+impl CloseKind {
+    /// Whether another attempt cannot help.
+    pub(crate) fn is_permanent(self) -> bool {
+        matches!(self, Self::Auth | Self::Protocol | Self::TooOld | Self::Domain | Self::Tls)
+    }
 }

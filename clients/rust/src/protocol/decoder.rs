@@ -8,15 +8,15 @@ use super::fields::{
     key_problem,
 };
 use super::frames::{
-    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, GRANTED_WAITED, LEADER, MOVED, NEWLINE,
-    NOT_HELD, NOT_LEADING, PERMIT, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
+    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, LEADER, MOVED, NEWLINE, NOT_HELD,
+    NOT_LEADING, PERMIT, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
 };
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reply<'a> {
-    /// `A` (`waited_ms` is `None`), `G`, or `P` (with a `slot`).
-    Granted { token: u64, owner: u64, slot: Option<u32>, waited_ms: Option<u32>, key: &'a [u8] },
+    /// `G`, or `P` (with a `slot`).
+    Granted { token: u64, owner: u64, slot: Option<u32>, waited_ms: u32, key: &'a [u8] },
     /// `T`, `B`, `V`, `K` or `U`: not acquired.
     Refused { opcode: u8, owner: u64, key: &'a [u8] },
     /// `J`: not acquired. The key is in use with this limit, or (0) as a lock.
@@ -107,8 +107,7 @@ struct Shape {
 /// Returns the header size, including the opcode, and the maximum text size.
 fn sizes(opcode: u8) -> Option<(usize, usize)> {
     match opcode {
-        GRANTED => Some((17, KEY_LINE_MAX)),
-        GRANTED_WAITED => Some((21, KEY_LINE_MAX)),
+        GRANTED => Some((21, KEY_LINE_MAX)),
         CONFLICT_LIMIT => Some((11, KEY_LINE_MAX)),
         STATE => Some((9, STATE_BYTES_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
@@ -158,7 +157,7 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
         return Err(Malformed(format!("invalid key in frame '{}': {problem}", char::from(opcode))));
     }
     match opcode {
-        GRANTED | GRANTED_WAITED | PERMIT => {
+        GRANTED | PERMIT => {
             let (token, owner) = (u64_at(frame, 1), u64_at(frame, 9));
             if token == 0 || token >= TOKEN_END {
                 return Err(Malformed("the fencing token is out of range".to_owned()));
@@ -166,7 +165,7 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
             let u32_at =
                 |at: usize| u32::from_be_bytes(frame[at..at + 4].try_into().expect("a slice of four bytes"));
             let slot = (opcode == PERMIT).then(|| u32_at(17));
-            let waited_ms = (opcode != GRANTED).then(|| u32_at(header - 4));
+            let waited_ms = u32_at(header - 4);
             Ok(Reply::Granted { token, owner, slot, waited_ms, key: text })
         }
         RELEASED | NOT_HELD | EXTENDED | DENIED => {

@@ -5,27 +5,24 @@
 
 use super::fields::OWNER_TOP_BIT;
 
-/// Client to server: the legacy acquire, answered by `GRANTED`.
-pub(crate) const ACQUIRE: u8 = b'A';
-/// Acquire. The reply is `GRANTED_WAITED`, or `NOT_LEADING` from a follower.
+/// Client to server: acquire. The reply is `GRANTED`, or `NOT_LEADING` from a follower.
 pub(crate) const Q: u8 = b'Q';
-/// Acquire a key, key set, permit or shared lock, with a queue position. Only for servers that announce `+w`.
+/// Acquire a key, key set, permit or shared lock, with a queue position.
 pub(crate) const W: u8 = b'W';
 pub(crate) const RELEASE: u8 = b'R';
 pub(crate) const CANCEL: u8 = b'C';
 pub(crate) const EXTEND: u8 = b'X';
-/// Inspect or watch a key. Only for servers that announce `+i`.
+/// Inspect or watch a key.
 pub(crate) const INSPECT: u8 = b'I';
 /// The version that makes `INSPECT` answer without waiting for a change.
 pub(crate) const AT_ONCE: u64 = u64::MAX;
 /// Describes the client to operators.
 pub(crate) const HELLO: u8 = b'H';
-/// Asks for `QUEUE_FULL` where it applies, instead of `TIMEOUT`. Only for servers that announce `+f`.
+/// Asks for `QUEUE_FULL` where it applies, instead of `TIMEOUT`.
 pub(crate) const READS_QUEUE_FULL: &[u8] = b"F\n";
 
 /// Server to client.
-pub(crate) const GRANTED: u8 = b'A';
-pub(crate) const GRANTED_WAITED: u8 = b'G';
+pub(crate) const GRANTED: u8 = b'G';
 pub(crate) const PERMIT: u8 = b'P';
 pub(crate) const CONFLICT: u8 = b'K';
 /// Replaces `CONFLICT` for a `W` with options, and names the limit in use.
@@ -70,10 +67,9 @@ fn text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(NEWLINE);
 }
 
-/// `A` or `Q` (`opcode`); `Q` only to a server whose banner is extended. Wait and lease in whole seconds.
-pub(crate) fn encode_acquire(out: &mut Vec<u8>, opcode: u8, wait: u16, lease: u16, owner: u64, key: &[u8]) {
-    debug_assert!(opcode == ACQUIRE || opcode == Q);
-    out.push(opcode);
+/// `Q`. Wait and lease in whole seconds.
+pub(crate) fn encode_q(out: &mut Vec<u8>, wait: u16, lease: u16, owner: u64, key: &[u8]) {
+    out.push(Q);
     out.extend_from_slice(&wait.to_be_bytes());
     out.extend_from_slice(&lease.to_be_bytes());
     out.extend_from_slice(&owner.to_be_bytes());
@@ -100,8 +96,7 @@ pub(crate) fn encode_w(
     text(out, keys);
 }
 
-/// The text of a `W` with options, only for a `+r` server. `holds` are the fencing tokens that the caller keeps.
-/// `wait_ms` needs `+m`.
+/// The text of a `W` with options. `holds` are the fencing tokens that the caller keeps.
 pub(crate) fn with_options(
     keys: &str,
     wait_ms: Option<u64>,
@@ -129,7 +124,7 @@ pub(crate) fn encode_release(out: &mut Vec<u8>, token: u64, key: &[u8]) {
     text(out, key);
 }
 
-/// `C`, only to a server whose banner is extended.
+/// `C`: dequeue the request of this owner, or release its grant.
 pub(crate) fn encode_cancel(out: &mut Vec<u8>, owner: u64, key: &[u8]) {
     debug_assert!(owner & OWNER_TOP_BIT != 0, "an owner that cannot be cancelled");
     out.push(CANCEL);
@@ -137,7 +132,7 @@ pub(crate) fn encode_cancel(out: &mut Vec<u8>, owner: u64, key: &[u8]) {
     text(out, key);
 }
 
-/// `X`, only to a server whose banner is extended. The lease is 1 to 250 seconds, or the session ends.
+/// `X`. The lease is 1 to 250 seconds, or the session ends.
 pub(crate) fn encode_extend(out: &mut Vec<u8>, token: u64, lease: u16, key: &[u8]) {
     out.push(EXTEND);
     out.extend_from_slice(&token.to_be_bytes());
@@ -145,7 +140,7 @@ pub(crate) fn encode_extend(out: &mut Vec<u8>, token: u64, lease: u16, key: &[u8
     text(out, key);
 }
 
-/// `H`, only to a server whose banner is extended. `payload` comes from `fields::hello_text`.
+/// `H`. `payload` comes from `fields::hello_text`.
 pub(crate) fn encode_hello(out: &mut Vec<u8>, payload: &[u8]) {
     out.push(HELLO);
     text(out, payload);

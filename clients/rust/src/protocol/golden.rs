@@ -24,6 +24,11 @@ fn cases<'a>(golden: &'a Value, section: &str) -> &'a [Value] {
     cases
 }
 
+/// This library never sends `A`, so it never gets the reply `A` either.
+fn without_a_frames<'a>(golden: &'a Value, section: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    cases(golden, section).iter().filter(|case| case["fields"]["opcode"] != "A")
+}
+
 pub(crate) fn hex(case: &Value, field: &str) -> Vec<u8> {
     let digits: Vec<u8> = text(case, field).bytes().filter(|byte| *byte != b' ').collect();
     digits
@@ -54,10 +59,8 @@ fn fields_of(reply: Reply<'_>) -> Value {
         Reply::Granted { token, owner, slot: Some(slot), waited_ms, key } => serde_json::json!({
             "opcode": "P", "token": token.to_string(), "owner": owner.to_string(), "slot": slot,
             "waited_ms": waited_ms, "key": shown(key)}),
-        Reply::Granted { token, owner, waited_ms: None, key, .. } => serde_json::json!({
-            "opcode": "A", "token": token.to_string(), "owner": owner.to_string(), "key": shown(key)}),
-        Reply::Granted { token, owner, waited_ms: Some(waited), key, .. } => serde_json::json!({
-            "opcode": "G", "token": token.to_string(), "owner": owner.to_string(), "waited_ms": waited,
+        Reply::Granted { token, owner, waited_ms, key, .. } => serde_json::json!({
+            "opcode": "G", "token": token.to_string(), "owner": owner.to_string(), "waited_ms": waited_ms,
             "key": shown(key)}),
         Reply::Refused { opcode, owner, key } => serde_json::json!({
             "opcode": char::from(opcode).to_string(), "owner": owner.to_string(), "key": shown(key)}),
@@ -76,15 +79,14 @@ fn fields_of(reply: Reply<'_>) -> Value {
 fn every_request_is_encoded_byte_by_byte() {
     let golden = golden();
     let mut opcodes = Vec::new();
-    for case in cases(&golden, "requests") {
+    for case in without_a_frames(&golden, "requests") {
         let fields = &case["fields"];
         let opcode = text(fields, "opcode").as_bytes()[0];
         let key = fields["key"].as_str().unwrap_or_default().as_bytes();
         let mut out = Vec::new();
         match opcode {
-            frames::ACQUIRE | frames::Q => frames::encode_acquire(
+            frames::Q => frames::encode_q(
                 &mut out,
-                opcode,
                 seconds(fields, "wait"),
                 seconds(fields, "lease"),
                 number(fields, "owner"),
@@ -101,7 +103,7 @@ fn every_request_is_encoded_byte_by_byte() {
         assert_eq!(out, hex(case, "hex"), "{}", text(case, "name"));
         opcodes.push(opcode);
     }
-    for opcode in *b"ARQCXH" {
+    for opcode in *b"RQCXH" {
         assert!(opcodes.contains(&opcode), "no vector for {}", char::from(opcode));
     }
 }
@@ -110,7 +112,7 @@ fn every_request_is_encoded_byte_by_byte() {
 fn every_reply_is_read_whole_and_byte_by_byte() {
     let golden = golden();
     let mut opcodes = Vec::new();
-    for case in cases(&golden, "replies") {
+    for case in without_a_frames(&golden, "replies") {
         let bytes = hex(case, "hex");
         opcodes.push(bytes[0]);
         let mut decoder = ReplyDecoder::default();
@@ -123,7 +125,7 @@ fn every_reply_is_read_whole_and_byte_by_byte() {
         }
         assert_eq!(decoder.next().unwrap().map(fields_of).as_ref(), Some(&case["fields"]), "{case}");
     }
-    for opcode in *b"AGTBVRNXLME" {
+    for opcode in *b"GTBVRNXLME" {
         assert!(opcodes.contains(&opcode), "no vector for {}", char::from(opcode));
     }
 }
@@ -155,7 +157,6 @@ fn banners_are_read_or_refused() {
     for case in cases(&golden, "banners") {
         let banner = parse_banner(text(case, "line").trim_end_matches('\n').as_bytes()).expect("a good banner");
         let fields = &case["fields"];
-        assert_eq!(fields["extended"], banner.extended, "{case}");
         assert_eq!(fields["standalone"], banner.standalone, "{case}");
         assert_eq!(fields["domain"].as_str(), banner.domain.as_deref(), "{case}");
         assert_eq!(fields["node_address"].as_str(), banner.node_address.as_deref(), "{case}");

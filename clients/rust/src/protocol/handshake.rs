@@ -12,25 +12,16 @@ use super::frames::{ERROR_REASONS, NEWLINE};
 
 /// A shorter nonce could repeat, which would allow a replay.
 const NONCE_CHARS_MIN: usize = 16;
+/// The features that this library needs. `design/wire-protocol.md` describes them.
+const FEATURES: [&str; 6] = ["x", "w", "r", "i", "m", "f"];
 
-/// The server's opening line, `TICKETING/1+x+d=<domain>+n=<address> <nonce>`.
+/// The server's opening line, `TICKETING/1+x+w+r+i+m+f+d=<domain>+n=<address> <nonce>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Banner {
     /// Visible ASCII, at least 16 characters.
     pub(crate) nonce: String,
-    /// `+x`: the server supports `Q C X H`, replies with `G V` and sends a first line. Legacy (0.3.0) servers do
-    /// not.
-    pub(crate) extended: bool,
-    /// `+w`: the server supports `W` and replies with `P K U`.
-    pub(crate) scheduling: bool,
-    /// `+r`: the server supports readers and the options of `W`, and replies with `J`.
-    pub(crate) readers: bool,
-    /// `+i`: the server supports `I` and notes.
-    pub(crate) inspection: bool,
-    /// `+m`: `W` can give its wait in milliseconds, and the leader then sends `T` only while it has a majority.
-    pub(crate) milliseconds: bool,
-    /// `+f`: the server can reply with `F`.
-    pub(crate) queue_full: bool,
+    /// The server announces all `FEATURES`.
+    pub(crate) supported: bool,
     /// `+o`: the node has known no serving leader for 2 s.
     pub(crate) in_outage: bool,
     /// `+s`
@@ -82,12 +73,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         visible(rest).ok_or_else(|| format!("the server's banner is not printable ASCII: '{}'", escaped(head)))?;
     let mut banner = Banner {
         nonce: nonce_text.to_owned(),
-        extended: false,
-        scheduling: false,
-        readers: false,
-        inspection: false,
-        milliseconds: false,
-        queue_full: false,
+        supported: false,
         in_outage: false,
         standalone: false,
         domain: None,
@@ -101,12 +87,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
             return Err(format!("the server's banner states '{name}' twice"));
         }
         match name {
-            "x" => banner.extended = true,
-            "w" => banner.scheduling = true,
-            "r" => banner.readers = true,
-            "i" => banner.inspection = true,
-            "m" => banner.milliseconds = true,
-            "f" => banner.queue_full = true,
+            _ if FEATURES.contains(&name) => {}
             "o" => banner.in_outage = true,
             "s" => banner.standalone = true,
             "d" => {
@@ -125,6 +106,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         }
         seen.push(name);
     }
+    banner.supported = FEATURES.iter().all(|feature| seen.contains(feature));
     Ok(banner)
 }
 
@@ -174,9 +156,6 @@ enum State {
 }
 
 /// The handshake state machine. Pass received bytes to `feed` and send the bytes that it appends.
-///
-/// Legacy servers send no first line. Their session is ready after the response, and a rejection arrives later as
-/// `E`.
 pub(crate) struct ClientHandshake {
     token: String,
     buffer: Vec<u8>,
@@ -254,9 +233,8 @@ impl ClientHandshake {
             Ok(banner) => {
                 send.extend(digest(&self.token, &banner.nonce));
                 self.state = State::FirstLine;
-                let extended = banner.extended;
                 self.banner = Some(banner);
-                if extended { None } else { Some(Verdict::Ready { leader: None }) }
+                None
             }
         }
     }

@@ -21,11 +21,11 @@ fn bytes(random: &mut Random) -> Vec<u8> {
             3 => data.push(b'\n'),
             4 => data.extend((0..random.below(300)).map(|_| random.next() as u8)),
             kind => {
-                let opcode = [frames::GRANTED, frames::GRANTED_WAITED, b'T', b'R'][kind as usize - 5];
+                let opcode = [frames::PERMIT, frames::GRANTED, b'T', b'R'][kind as usize - 5];
                 data.push(opcode);
                 let size = match opcode {
-                    frames::GRANTED => 16,
-                    frames::GRANTED_WAITED => 20,
+                    frames::PERMIT => 24,
+                    frames::GRANTED => 20,
                     _ => 8,
                 };
                 data.extend((0..size).map(|_| random.next() as u8 & 0x1f));
@@ -85,7 +85,7 @@ fn grants_round_trip() {
     let mut random = Random::from_seed(2);
     for _ in 0..CASES {
         let (token, owner, waited) = (1 + random.below((1 << 62) - 1), random.next(), random.next() as u32);
-        let mut data = vec![frames::GRANTED_WAITED];
+        let mut data = vec![frames::GRANTED];
         data.extend_from_slice(&token.to_be_bytes());
         data.extend_from_slice(&owner.to_be_bytes());
         data.extend_from_slice(&waited.to_be_bytes());
@@ -94,7 +94,7 @@ fn grants_round_trip() {
         decoder.feed(&data);
         assert_eq!(
             decoder.next(),
-            Ok(Some(Reply::Granted { token, owner, slot: None, waited_ms: Some(waited), key: b"key" }))
+            Ok(Some(Reply::Granted { token, owner, slot: None, waited_ms: waited, key: b"key" }))
         );
     }
 }

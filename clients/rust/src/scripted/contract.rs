@@ -65,6 +65,35 @@ fn a_lease_is_extended_while_either_the_brokers_or_the_callers_runtime_runs() {
 }
 
 #[test]
+fn a_sleep_that_the_clock_missed_loses_only_the_ticket_whose_grant_has_ended() {
+    let server = LockServer::start();
+    let sleeper = Builder::new_current_thread().enable_all().build().unwrap();
+    let (broker, kept, ended, limited) = sleeper.block_on(async {
+        let ahead = Arc::new(AtomicU64::new(0));
+        let broker = TicketBroker::builder()
+            .addrs([&server.address])
+            .clock(Clock::stopped(ahead.clone()))
+            .connect()
+            .unwrap();
+        let (kept, ended) = tokio::try_join!(broker.lock("kept"), broker.lock("ended")).unwrap();
+        let limited = broker.lock("limited").auto_extend_for(SECOND / 10).await.unwrap();
+        ahead.fetch_add(NANOS / 10, Ordering::SeqCst);
+        broker.inspect("kept").await.unwrap();
+        (broker, kept, ended, limited)
+    });
+    // Only the wall clock moves, and no task runs.
+    server.revoke("ended");
+    server.revoke("limited");
+    std::thread::sleep(2 * SECOND);
+    sleeper.block_on(async {
+        until("the loss is noticed", || ended.lost() && limited.lost()).await;
+        broker.inspect("kept").await.unwrap();
+        assert!(kept.held());
+        assert_eq!(server.extensions("limited"), 0);
+    });
+}
+
+#[test]
 fn a_paused_tokio_clock_fails_no_call() {
     let server = LockServer::start();
     Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(async {

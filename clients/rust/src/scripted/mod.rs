@@ -151,13 +151,13 @@ fn dropped_after_any_number_of_polls_nothing_stays_held() {
 }
 
 #[test]
-fn acquires_dropped_behind_a_full_socket_are_never_sent() {
+fn acquires_dropped_behind_a_full_window_are_never_sent() {
     let server = LockServer::start();
     runtime().block_on(async {
         let broker = patient_broker(&server);
         assert!(broker.wait_ready(5 * SECOND).await);
         server.read(false);
-        // These exceed the socket buffers plus one write batch.
+        // These exceed the window of a leader that does not read.
         let mut pending: Vec<_> = (0..30_000)
             .map(|number| {
                 let broker = broker.clone();

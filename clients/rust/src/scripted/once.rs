@@ -66,6 +66,17 @@ fn a_call_is_not_refused_by_its_own_grant_after_a_long_outage() {
 }
 
 #[test]
+fn the_key_is_free_when_a_call_returns() {
+    let server = LockServer::start();
+    // No other thread can send the release for this runtime.
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let (broker, _) = stopped_broker(&server).await;
+        assert_eq!(broker.once("job", LEASE).run(async |_| ()).await, Ok(Some(())));
+        assert_eq!(server.holder("job"), None);
+    });
+}
+
+#[test]
 fn a_late_marker_is_given_back() {
     let server = LockServer::start();
     runtime().block_on(async {

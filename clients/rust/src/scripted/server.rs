@@ -29,6 +29,7 @@ struct State {
     acquires: usize,
     longest_wait: u16,
     releases: usize,
+    extended: Vec<String>,
     hello: String,
     unanswered_key: Option<String>,
     links: Vec<AbortHandle>,
@@ -166,6 +167,10 @@ impl LockServer {
         locked(&self.state).releases
     }
 
+    pub(super) fn extensions(&self, key: &str) -> usize {
+        locked(&self.state).extended.iter().filter(|one| *one == key).count()
+    }
+
     pub(super) fn hello(&self) -> String {
         locked(&self.state).hello.clone()
     }
@@ -191,7 +196,7 @@ async fn serve(
     mut reading: watch::Receiver<bool>,
     address: String,
 ) -> std::io::Result<()> {
-    let banner = format!("TICKETING/1+x+d={DOMAIN}+n={address} 0123456789abcdef0123456789abcdef\n");
+    let banner = format!("TICKETING/1+x+w+r+i+m+f+d={DOMAIN}+n={address} 0123456789abcdef0123456789abcdef\n");
     stream.write_all(banner.as_bytes()).await?;
     let mut response = [0; 44];
     stream.read_exact(&mut response).await?;
@@ -238,6 +243,8 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
         let frame = &data[taken..];
         let header = match opcode {
             frames::Q => 13,
+            frames::W => 31,
+            frames::INSPECT => 25,
             frames::RELEASE | frames::CANCEL => 9,
             frames::EXTEND => 11,
             _ => 1,
@@ -245,20 +252,29 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
         let Some(text) = frame.get(header..).and_then(|text| text.iter().position(|byte| *byte == b'\n')) else {
             return taken;
         };
-        let key = String::from_utf8_lossy(&frame[header..header + text]).into_owned();
+        // The options of a `W` follow a carriage return.
+        let key = frame[header..header + text].split(|byte| *byte == b'\r').next().unwrap_or_default();
+        let key = String::from_utf8_lossy(key).into_owned();
         taken += header + text + 1;
         let number = |at: usize| u64::from_be_bytes(frame[at..at + 8].try_into().expect("eight bytes"));
         match opcode {
-            frames::Q => {
+            frames::W if key.contains(' ') => {
+                let first = key.split(' ').next().unwrap_or_default();
+                send(answers, frames::UNSUPPORTED, &[number(5)], first);
+            }
+            // A `W` without an owner is a clock sample.
+            frames::Q | frames::W if number(5) != 0 => {
                 state.longest_wait = state.longest_wait.max(u16::from_be_bytes([frame[1], frame[2]]));
                 state.acquire(number(5), frame[2] == 0, session, key, answers);
             }
             frames::RELEASE => state.release(number(1), &key, answers),
             frames::CANCEL => state.cancel(number(1), &key, answers),
             frames::EXTEND => {
+                state.extended.push(key.clone());
                 let held = state.held.get(&key).is_some_and(|held| held.1 == number(1));
                 send(answers, if held { frames::EXTENDED } else { frames::NOT_HELD }, &[number(1)], &key);
             }
+            frames::INSPECT => send(answers, frames::STATE, &[number(1)], &format!("{key}\r1\r0\r0\r")),
             frames::HELLO => state.hello = key,
             _ => {}
         }
@@ -269,7 +285,7 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
 fn send(answers: &mpsc::UnboundedSender<Vec<u8>>, opcode: u8, numbers: &[u64], key: &str) {
     let mut bytes = vec![opcode];
     numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_be_bytes()));
-    if opcode == frames::GRANTED_WAITED {
+    if opcode == frames::GRANTED {
         bytes.extend_from_slice(&[0; 4]);
     }
     bytes.extend_from_slice(key.as_bytes());
@@ -302,7 +318,7 @@ impl State {
         self.token += 1;
         self.held.insert(key.to_owned(), (owner, self.token));
         if self.unanswered_key.take_if(|lost| lost == key).is_none() {
-            send(answers, frames::GRANTED_WAITED, &[self.token, owner], key);
+            send(answers, frames::GRANTED, &[self.token, owner], key);
         }
     }
 

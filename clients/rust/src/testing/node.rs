@@ -98,7 +98,7 @@ impl TestNode {
     /// The node's client token.
     #[must_use]
     pub fn token(&self) -> &str {
-        &self.target.tokens[0]
+        &self.target.token
     }
 
     /// Whether `TICKETING_TEST_CONFIG` names the node. A test cannot stop such a node, and shares its keys with others.
@@ -214,7 +214,7 @@ impl Dev {
                 ))
             };
             let next = timeout(REPLY_TIMEOUT, self.lines.recv()).await.ok_or_else(silent)?;
-            line = next.ok_or_else(|| missing("exited with the error on standard error, or is older than 1.1"))?;
+            line = next.ok_or_else(|| missing("exited with the error on standard error"))?;
             self.owed -= 1;
         }
         let reply: Value =

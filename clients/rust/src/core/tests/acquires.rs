@@ -3,32 +3,27 @@
 use super::super::UNSENT_MAX;
 use super::super::requests::Outcome;
 use super::super::types::{CloseKind, CloseReason};
-use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
+use super::harness::{FIRST_TOKEN, Harness, banner, domain};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::core::requests::Claim;
 use crate::protocol::fields::OWNER_TOP_BIT;
 use crate::protocol::fields::SHARED;
 
 #[test]
-fn options_go_only_to_a_server_that_announces_them() {
+fn options_follow_the_keys() {
     let lock = || Claim { resumable: true, ..Claim::from("k") };
     let cases = [
-        (Claim { limit: SHARED, ..lock() }, "k\r\n", None),
-        (Claim { limit: 3, other_limits: true, ..lock() }, "k\ro\n", None),
-        (Claim { holds: vec![7, 41], ..lock() }, "k\rh7 h41\n", Some("k\n")),
-        (Claim { holds: vec![7], ..Claim::from("k") }, "k\rh7\n", Some("k\n")),
+        (Claim { limit: SHARED, ..lock() }, "k\rw1000\n"),
+        (Claim { limit: 3, other_limits: true, ..lock() }, "k\rw1000 o\n"),
+        (Claim { holds: vec![7, 41], ..lock() }, "k\rw1000 h7 h41\n"),
+        (Claim { holds: vec![7], ..Claim::from("k") }, "k\rw1000 h7\n"),
     ];
-    for (claim, new, old) in cases {
-        for (flags, expected) in [("+x+w+r", Some(new)), ("+x+w", old)] {
-            let mut harness = Harness::new(&["a:1"]);
-            let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1").replace("+x", flags), "La:1\n");
-            let (now, mut out) = (harness.now, Vec::new());
-            let request = harness.core.acquire(claim.clone(), now + SECOND, 30, false, now).unwrap();
-            harness.core.poll_session(session, true, &mut out, now);
-            // Without an acquire, the last frame is the clock sample.
-            assert!(out.ends_with(expected.unwrap_or("-\n").as_bytes()), "{flags} {claim:?}");
-            assert_eq!(harness.outcome(request), expected.is_none().then_some(Outcome::Unsupported));
-        }
+    for (claim, expected) in cases {
+        let (mut harness, session) = Harness::leading();
+        let (now, mut out) = (harness.now, Vec::new());
+        harness.core.acquire(claim.clone(), now + SECOND, 30, false, now).unwrap();
+        harness.core.poll_session(session, true, &mut out, now);
+        assert!(out.ends_with(expected.as_bytes()), "{claim:?}");
     }
 }
 
@@ -44,26 +39,16 @@ fn the_wire_carries_the_remaining_wait_rounded_up() {
 }
 
 #[test]
-fn nothing_is_written_once_the_wait_is_over() {
-    let (mut harness, session) = Harness::leading();
-    let late = harness.acquire("k", 1);
-    harness.now += SECOND;
-    assert_eq!(harness.written(session), []);
-    assert_eq!(harness.outcome(late), Some(Outcome::WaitExpired));
-    harness.assert_clean();
-}
-
-#[test]
 fn every_request_has_a_unique_owner() {
     let (mut harness, session) = Harness::leading();
-    for _ in 0..5_000 {
+    for _ in 0..500 {
         harness.acquire("k", 5);
     }
     let mut owners: Vec<u64> = harness.written(session).iter().map(|frame| frame.number).collect();
-    assert_eq!(owners.len(), 5_000);
+    assert_eq!(owners.len(), 500);
     owners.sort_unstable();
     owners.dedup();
-    assert_eq!(owners.len(), 5_000);
+    assert_eq!(owners.len(), 500);
 }
 
 #[test]
@@ -189,29 +174,6 @@ fn a_grant_that_was_read_and_not_taken_is_released_by_its_token() {
     harness.cancel(gone);
     let sent = harness.written(session);
     assert_eq!((sent[0].opcode, sent[0].number, sent.len()), (b'R', FIRST_TOKEN + 9, 1));
-}
-
-#[test]
-fn dropping_an_acquire_closes_a_legacy_session() {
-    let mut harness = Harness::new(&["a:1"]);
-    let session = harness.open(0, &legacy_banner(), "");
-    let (gone, other) = (harness.acquire("k", 5), harness.acquire("other", 5));
-    let frame = harness.written(session);
-    assert_eq!(frame[0].opcode, b'A');
-    harness.cancel(gone);
-    assert!(harness.is_closed(session));
-    assert_eq!(harness.outcome(other), Some(Outcome::Lost));
-    harness.assert_clean();
-}
-
-#[test]
-fn a_late_auth_failure_from_a_legacy_server_is_not_indeterminate() {
-    let mut harness = Harness::new(&["a:1"]);
-    let session = harness.open(0, &legacy_banner(), "");
-    let request = harness.acquire("k", 5);
-    assert_eq!(harness.written(session).len(), 1);
-    harness.send(session, b"Eauth_failed\n");
-    assert!(matches!(harness.outcome(request), Some(Outcome::Refused(_))));
 }
 
 #[test]

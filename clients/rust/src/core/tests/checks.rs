@@ -3,21 +3,22 @@
 use super::super::checks::CHECK_TIMEOUT;
 use super::super::requests::{Claim, Outcome};
 use super::super::types::{RequestId, SessionId};
-use super::harness::{FIRST_TOKEN, Harness, Request, banner, domain};
+use super::harness::{FIRST_TOKEN, Harness, Request};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 
 const WAIT: Nanos = 100 * MILLISECOND;
-
-fn leading() -> (Harness, SessionId) {
-    let mut harness = Harness::new(&["a:1"]);
-    let session = harness.open(0, &banner(&domain(FIRST_TOKEN, 1), "a:1").replace("+x", "+x+w+r+i"), "La:1\n");
-    (harness, session)
-}
 
 pub(super) fn lock(harness: &mut Harness, wait: Nanos, resumable: bool) -> RequestId {
     let claim = Claim { since: harness.now, deadline: harness.now + wait, resumable, .."k".into() };
     let wait_end = if wait == 0 { 0 } else { claim.deadline };
     harness.core.acquire(claim, wait_end, 30, false, harness.now).expect("room for an acquire")
+}
+
+/// Starts acquires of a whole second that are written so late that their `T` would come long after their deadline.
+fn delayed_q(harness: &mut Harness, count: usize) -> Vec<RequestId> {
+    let requests = (0..count).map(|_| lock(harness, SECOND, false)).collect();
+    harness.now += SECOND - WAIT;
+    requests
 }
 
 #[track_caller]
@@ -35,9 +36,9 @@ pub(super) fn state(check: &Request) -> Vec<u8> {
 fn the_reply_to_the_check_decides_between_a_held_key_and_an_outage() {
     let held = Outcome::Timeout;
     for (reply, expected) in [(b'S', &held), (b'B', &held), (b'D', &held), (b'V', &Outcome::WaitExpired)] {
-        let (mut harness, session) = leading();
-        let request = lock(&mut harness, WAIT, true);
-        let sent = only(&mut harness, session, b'W');
+        let (mut harness, session) = Harness::leading();
+        let request = delayed_q(&mut harness, 1)[0];
+        let sent = only(&mut harness, session, b'Q');
         harness.advance(WAIT - 1);
         assert_eq!(harness.written(session), []);
         harness.advance(MILLISECOND);
@@ -54,28 +55,26 @@ fn the_reply_to_the_check_decides_between_a_held_key_and_an_outage() {
 
 #[test]
 fn silence_ends_the_wait_after_half_a_second_and_a_late_reply_is_harmless() {
-    for (resumable, opcode, expected) in [(true, b'W', Outcome::WaitExpired), (false, b'Q', Outcome::Lost)] {
-        let (mut harness, session) = leading();
-        let request = lock(&mut harness, WAIT, resumable);
-        only(&mut harness, session, opcode);
-        // The half second counts from the check, so a frozen process reports no false outage.
-        harness.now += 3 * SECOND;
-        harness.check_deadlines();
-        let check = only(&mut harness, session, b'I');
-        harness.advance(CHECK_TIMEOUT - 1);
-        assert_eq!(harness.outcome(request), None);
-        harness.advance(MILLISECOND);
-        assert_eq!(harness.outcome(request), Some(expected));
-        only(&mut harness, session, b'C');
-        harness.send(session, &state(&check));
-        assert!(!harness.is_closed(session));
-    }
+    let (mut harness, session) = Harness::leading();
+    let request = delayed_q(&mut harness, 1)[0];
+    only(&mut harness, session, b'Q');
+    // The half second counts from the check, so a frozen process reports no false outage.
+    harness.now += 3 * SECOND;
+    harness.check_deadlines();
+    let check = only(&mut harness, session, b'I');
+    harness.advance(CHECK_TIMEOUT - 1);
+    assert_eq!(harness.outcome(request), None);
+    harness.advance(MILLISECOND);
+    assert_eq!(harness.outcome(request), Some(Outcome::Lost));
+    only(&mut harness, session, b'C');
+    harness.send(session, &state(&check));
+    assert!(!harness.is_closed(session));
 }
 
 #[test]
 fn a_whole_second_wait_gives_the_leaders_timeout_half_a_second() {
     for answered in [true, false] {
-        let (mut harness, session) = leading();
+        let (mut harness, session) = Harness::leading();
         let request = lock(&mut harness, SECOND, true);
         let sent = only(&mut harness, session, b'W');
         harness.advance(SECOND + CHECK_TIMEOUT - 1);
@@ -91,7 +90,7 @@ fn a_whole_second_wait_gives_the_leaders_timeout_half_a_second() {
 
 #[test]
 fn a_wait_that_ends_before_the_write_still_reaches_the_leader_unless_the_socket_is_full() {
-    let (mut harness, session) = leading();
+    let (mut harness, session) = Harness::leading();
     let tiny = lock(&mut harness, 1, true);
     harness.advance(MILLISECOND);
     let sent = only(&mut harness, session, b'W');
@@ -107,7 +106,7 @@ fn a_wait_that_ends_before_the_write_still_reaches_the_leader_unless_the_socket_
 
 #[test]
 fn busy_is_an_outage_if_the_session_ends_during_its_check() {
-    let (mut harness, session) = leading();
+    let (mut harness, session) = Harness::leading();
     let request = lock(&mut harness, 0, true);
     let sent = only(&mut harness, session, b'W');
     harness.send(session, &sent.answered(b'B'));
@@ -119,8 +118,8 @@ fn busy_is_an_outage_if_the_session_ends_during_its_check() {
 
 #[test]
 fn checks_share_one_inspection() {
-    let (mut harness, session) = leading();
-    let requests = [(); 3].map(|()| lock(&mut harness, WAIT, true));
+    let (mut harness, session) = Harness::leading();
+    let requests = delayed_q(&mut harness, 3);
     harness.written(session);
     harness.advance(WAIT);
     let check = only(&mut harness, session, b'I');

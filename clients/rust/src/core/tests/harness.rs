@@ -42,10 +42,7 @@ impl Request {
     }
 
     pub(super) fn granted_after(&self, token: u64, waited_ms: u32) -> Vec<u8> {
-        if self.opcode == frames::ACQUIRE {
-            return self.reply(frames::GRANTED, &[token, self.number]);
-        }
-        let mut bytes = self.reply(frames::GRANTED_WAITED, &[token, self.number]);
+        let mut bytes = self.reply(frames::GRANTED, &[token, self.number]);
         bytes.splice(17..17, waited_ms.to_be_bytes());
         bytes
     }
@@ -60,7 +57,7 @@ pub(super) fn parse(mut data: &[u8]) -> Vec<Request> {
     let mut requests = Vec::new();
     while let Some(&opcode) = data.first() {
         let header = match opcode {
-            frames::ACQUIRE | frames::Q => 13,
+            frames::Q => 13,
             frames::RELEASE | frames::CANCEL => 9,
             frames::EXTEND => 11,
             frames::INSPECT => 25,
@@ -76,7 +73,7 @@ pub(super) fn parse(mut data: &[u8]) -> Vec<Request> {
         let key = text.split_once('\r').map_or(text, |(key, _)| key).to_owned();
         let (wait, lease, number) = match opcode {
             // A `W` without an owner is a clock sample.
-            frames::ACQUIRE | frames::Q | frames::W if at(5, 8) != 0 => (at(1, 2), at(3, 2), at(5, 8)),
+            frames::Q | frames::W if at(5, 8) != 0 => (at(1, 2), at(3, 2), at(5, 8)),
             frames::RELEASE | frames::CANCEL | frames::INSPECT => (0, 0, at(1, 8)),
             frames::EXTEND => (0, at(9, 2), at(1, 8)),
             _ => continue,
@@ -90,13 +87,9 @@ pub(super) fn domain(first_token: u64, id: u64) -> String {
     format!("{first_token}.{id:016x}")
 }
 
-/// An extended banner in which the node calls itself `node`.
+/// A banner in which the node calls itself `node`.
 pub(super) fn banner(domain: &str, node: &str) -> String {
-    format!("TICKETING/1+x+d={domain}+n={node} {NONCE}\n")
-}
-
-pub(super) fn legacy_banner() -> String {
-    format!("TICKETING/1 {NONCE}\n")
+    format!("TICKETING/1+x+w+r+i+m+f+d={domain}+n={node} {NONCE}\n")
 }
 
 pub(super) struct Harness {
@@ -118,7 +111,7 @@ impl Harness {
         let mut settings = Settings {
             target: Target {
                 addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
-                tokens: vec!["s3cret".to_owned()],
+                token: "s3cret".to_owned(),
                 verified: false,
             },
             hello: b"test".to_vec(),

@@ -13,7 +13,7 @@ use crate::{TicketError, TicketErrorKind};
 const WAIT: Nanos = 100 * MILLISECOND;
 
 fn open(harness: &mut Harness, number: usize, node: &str) -> SessionId {
-    let banner = banner(&domain(FIRST_TOKEN, 1), node).replace("+x", "+x+w+r+i+m+f");
+    let banner = banner(&domain(FIRST_TOKEN, 1), node);
     harness.open(number, &banner, &format!("L{node}\n"))
 }
 
@@ -140,7 +140,8 @@ fn a_request_waits_for_a_leader_that_is_still_serving_earlier_ones() {
 #[test]
 fn a_probe_does_not_end_an_acquire_that_was_written_after_it() {
     let (mut harness, session) = leading();
-    let calls: Vec<_> = (0..WINDOW).map(|_| lock(&mut harness, WAIT, false)).collect();
+    let calls: Vec<_> = (0..WINDOW).map(|_| lock(&mut harness, SECOND, false)).collect();
+    harness.now += SECOND - WAIT;
     let sent = harness.written(session);
     harness.advance(2 * WAIT);
     serve(&mut harness, session, &sent);
@@ -178,7 +179,7 @@ fn the_window_and_the_grace_grow_with_the_round_trip() {
     let mut harness = Harness::new(&["a:1"]);
     let session = harness.connect(0);
     harness.advance(7 * WAIT);
-    harness.send(session, banner(&domain(FIRST_TOKEN, 1), "a:1").replace("+x", "+x+w+r+i+m").as_bytes());
+    harness.send(session, banner(&domain(FIRST_TOKEN, 1), "a:1").as_bytes());
     harness.core.poll_session(session, true, &mut Vec::new(), harness.now);
     harness.advance(7 * WAIT);
     harness.send(session, b"La:1\n");

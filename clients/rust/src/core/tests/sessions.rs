@@ -2,7 +2,7 @@
 
 use super::super::Next;
 use super::super::requests::Outcome;
-use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
+use super::harness::{FIRST_TOKEN, Harness, banner, domain};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::core::types::{CloseKind, CloseReason};
 
@@ -81,7 +81,7 @@ fn nodes_are_used_round_robin_while_the_leader_is_unknown() {
 #[test]
 fn a_node_without_a_domain_is_unused_and_redialled_once_it_joins() {
     let mut harness = Harness::new(&["a:1"]);
-    let session = harness.open(0, "TICKETING/1+x+n=a:1 0123456789abcdef0123456789abcdef\n", "\n");
+    let session = harness.open(0, "TICKETING/1+x+w+r+i+m+f+n=a:1 0123456789abcdef0123456789abcdef\n", "\n");
     harness.acquire("k", 5);
     assert!(harness.written(session).is_empty());
     assert!(!harness.core.pool.is_ready());
@@ -273,8 +273,7 @@ fn an_outdated_node_fails_no_call_while_a_good_one_reconnects() {
 #[test]
 fn a_missing_token_is_not_called_wrong() {
     for (token, expected) in [("", "needs a client token"), ("s3cret", "wrong or was removed")] {
-        let mut harness =
-            Harness::with(&["a:1", "a:2"], |settings| settings.target.tokens = vec![token.to_owned()]);
+        let mut harness = Harness::with(&["a:1", "a:2"], |settings| settings.target.token = token.to_owned());
         (0..2).for_each(|number| fail_attempt(&mut harness, number, true));
         let detail = &harness.core.pool.refused_token().expect("a refusal").detail;
         assert!(detail.contains(expected) && detail.contains("wrong") != token.is_empty(), "{detail}");
@@ -301,15 +300,19 @@ fn backoff_doubles_to_a_cap_and_resets_after_a_stable_session() {
 }
 
 #[test]
-fn any_legacy_server_counts_as_ready() {
-    let mut harness = Harness::new(&["a:1", "a:2"]);
-    let session = harness.open(0, &legacy_banner(), "");
-    assert!(harness.core.pool.is_ready());
-    let request = harness.acquire("k", 0);
-    let frame = harness.written(session).remove(0);
-    harness.send(session, &frame.granted(77));
-    let Some(Outcome::Granted(grant)) = harness.outcome(request) else { panic!("not granted") };
-    assert_eq!((grant.token, grant.domain), (77, None));
+fn a_node_that_lacks_any_feature_gets_no_response_and_fails_the_calls() {
+    for feature in ["+x", "+w", "+r", "+i", "+m", "+f"] {
+        let mut harness = Harness::new(&["a:1"]);
+        let (request, mut out) = (harness.acquire("k", 60), Vec::new());
+        for number in [0, 1] {
+            let session = harness.connect(number);
+            harness.send(session, banner(&domain(FIRST_TOKEN, 1), "a:1").replace(feature, "").as_bytes());
+            harness.core.poll_session(session, true, &mut out, harness.now);
+            harness.core.disconnected(harness.core.pool.connections[number].id, None, harness.now);
+        }
+        let Some(Outcome::Refused(reason)) = harness.outcome(request) else { panic!("{feature} is not needed") };
+        assert!(out.is_empty() && reason.kind == CloseKind::TooOld && reason.detail.contains("1.10"), "{feature}");
+    }
 }
 
 #[test]
@@ -342,19 +345,27 @@ fn runtime_shutdown_flushes_cleanup_and_the_next_runtime_reconnects() {
 }
 
 #[test]
-fn a_load_balancer_is_redialled_quickly_at_first_and_then_slowly() {
+fn a_load_balancer_is_redialled_quickly_at_first_and_backs_off_until_the_next_election() {
     let mut harness = Harness::new(&["lb:1"]);
     let follower = banner(&domain(FIRST_TOKEN, 1), "a:1");
     let id = harness.core.pool.connections[0].id;
-    for redial in 0..25 {
+    for redial in 0..30 {
         let session = harness.open(0, &follower, "La:2\n");
-        let half = if redial < 20 { 25 } else { 500 } * MILLISECOND;
+        let half = match redial {
+            ..20 => 25,
+            20..25 => 500,
+            _ => 1_600,
+        } * MILLISECOND;
         harness.advance(half - 1);
         assert!(!harness.is_closed(session), "{redial}");
         harness.advance(half + 1);
         assert!(harness.is_closed(session), "{redial}");
         assert_eq!(harness.core.disconnected(id, None, harness.now), Some(0));
     }
+    let session = harness.open(0, &follower, "La:2\n");
+    harness.send(session, b"La:2\n");
+    harness.advance(50 * MILLISECOND);
+    assert!(harness.is_closed(session));
 }
 
 #[test]

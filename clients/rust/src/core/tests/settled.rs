@@ -2,7 +2,7 @@
 
 use super::super::requests::{Outcome, RETRY_TIMEOUT};
 use super::super::retries::RETRIES_MAX;
-use super::harness::{FIRST_TOKEN, Harness, banner, domain, legacy_banner};
+use super::harness::{FIRST_TOKEN, Harness, banner, domain};
 use crate::clock::{MILLISECOND, Nanos, SECOND};
 
 const TOKEN: u64 = FIRST_TOKEN + 1;
@@ -33,24 +33,6 @@ fn an_acquire_with_an_unanswered_cancel_is_unsettled_until_its_wait_and_lease_ex
         }
         harness.core.transport_lost(session, "gone", harness.now);
         harness.advance(RETRY_TIMEOUT);
-        assert_settled_from(&mut harness, began + 10 * SECOND + LATE + LEASE);
-    }
-}
-
-#[test]
-fn a_legacy_server_cannot_confirm_a_cancel() {
-    for dropped in [false, true] {
-        let mut harness = Harness::new(&["a:1"]);
-        let session = harness.open(0, &legacy_banner(), "");
-        let began = harness.now;
-        let request = harness.acquire("k", 10);
-        assert_eq!(harness.written(session).len(), 1);
-        if dropped {
-            harness.cancel(request);
-        } else {
-            harness.core.transport_lost(session, "gone", harness.now);
-            assert_eq!(harness.outcome(request), Some(Outcome::Lost));
-        }
         assert_settled_from(&mut harness, began + 10 * SECOND + LATE + LEASE);
     }
 }

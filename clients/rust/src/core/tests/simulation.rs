@@ -85,11 +85,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let settings = Settings {
-            target: Target {
-                addresses: (0..NODES).map(address).collect(),
-                tokens: vec![String::new()],
-                verified: false,
-            },
+            target: Target { addresses: (0..NODES).map(address).collect(), token: String::new(), verified: false },
             hello: Vec::new(),
             allow_future_domain: false,
             backoff: (5 * MILLISECOND, 20 * MILLISECOND),
@@ -257,7 +253,7 @@ impl World {
         for frame in parse(&frames) {
             if self.leader == Some(self.links[link].node) {
                 self.serve_as_leader(link, frame);
-            } else if frame.opcode == b'Q' {
+            } else if matches!(frame.opcode, b'Q' | b'W') {
                 self.send(link, frame.answered(b'V'));
                 let leader_hint = self.leader_hint();
                 self.send(link, leader_hint);
@@ -272,10 +268,10 @@ impl World {
         let key = frame.key.clone();
         let held = self.locks.held.get(&key).copied();
         match frame.opcode {
-            b'Q' if self.locks.cancelled.contains(&frame.number) => self.send(link, frame.answered(b'T')),
-            b'Q' if held.is_none() => self.grant(link, &frame, 0),
-            b'Q' if frame.wait == 0 => self.send(link, frame.answered(b'T')),
-            b'Q' => {
+            b'Q' | b'W' if self.locks.cancelled.contains(&frame.number) => self.send(link, frame.answered(b'T')),
+            b'Q' | b'W' if held.is_none() => self.grant(link, &frame, 0),
+            b'Q' | b'W' if frame.wait == 0 => self.send(link, frame.answered(b'T')),
+            b'Q' | b'W' => {
                 let until = self.now + u64::from(frame.wait) * SECOND;
                 let waiter = Waiter { frame, link, until, since: self.now };
                 self.locks.queues.entry(key).or_default().push_back(waiter);
@@ -285,6 +281,7 @@ impl World {
                 self.free(&key);
             }
             b'X' if held.is_some_and(|(_, token)| token == frame.number) => self.send(link, frame.answered(b'X')),
+            b'I' => self.send(link, frame.answered(b'B')),
             b'C' => self.cancel(link, &frame, held),
             _ => self.send(link, frame.answered(b'N')),
         }
