@@ -2,14 +2,14 @@ package ticketing;
 
 import java.io.IOException;
 import java.io.InputStream;
+import java.lang.System.Logger.Level;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.util.Arrays;
 import java.util.List;
-import java.util.function.Consumer;
+import java.util.function.BiConsumer;
 import java.util.function.Supplier;
-import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketException.Kind;
@@ -23,10 +23,12 @@ final class Access {
 
   record Target(
       List<String> addresses,
-      List<String> tokens,
+      String token,
       Tls tls,
       @Nullable SSLContext context,
       boolean allowFutureDomain) {}
+
+  final KnownAddresses known = new KnownAddresses();
 
   private final Supplier<Settings> source;
   private final boolean allowFutureDomain;
@@ -40,34 +42,53 @@ final class Access {
   }
 
   /**
-   * Reads the settings again. Only the first call throws; later ones warn and keep what they had.
+   * Reads the settings again. Only the first call throws. Later ones log the problem, and keep what
+   * they had.
    */
-  synchronized Target refresh(Consumer<String> warn) {
+  synchronized Target refresh(BiConsumer<Level, String> log) {
     try {
-      target = load();
-      problem = "";
+      Settings settings = source.get();
+      List<String> addresses = Addresses.parse(settings.addresses);
+      if (target == null || addresses.stream().anyMatch(this::isKnown)) {
+        target = load(settings, addresses);
+        addresses.forEach(known::add);
+        problem = "";
+      } else {
+        keep(
+            log,
+            Level.ERROR,
+            "the configuration now lists "
+                + String.join(", ", addresses)
+                + ", and none of these is a known address of this cluster; restart the program to move it to another cluster");
+      }
     } catch (TicketException e) {
       if (target == null) {
         throw e;
       }
-      if (!problem.equals(e.getMessage())) {
-        problem = e.getMessage();
-        warn.accept("the broker keeps its previous settings: " + problem);
-      }
+      keep(log, Level.WARNING, e.getMessage());
     }
     return target;
   }
 
-  private Target load() {
-    Settings settings = source.get();
-    List<String> addresses = Addresses.parse(settings.addresses);
+  private boolean isKnown(String address) {
+    return target.addresses.contains(address) || known.contains(address);
+  }
+
+  private void keep(BiConsumer<Level, String> log, Level level, String reason) {
+    if (!problem.equals(reason)) {
+      problem = reason;
+      log.accept(level, "keeping the previous connection settings: " + reason);
+    }
+  }
+
+  private Target load(Settings settings, List<String> addresses) {
     Tls tls = settings.tls;
     if (target != null && tls.isWeakerThan(target.tls)) {
       throw new InvalidInputException(
           "tls", tls, "as strong as before; restart the program to weaken it");
     }
-    // A deployed token may really end in a space, so the exact spelling is the second choice.
-    List<String> tokens = Stream.of(trim(settings.token), settings.token).distinct().toList();
+    String trimmed = trim(settings.token);
+    String token = trimmed.isEmpty() ? settings.token : trimmed;
     try {
       byte[] latest = tls.file == null ? new byte[0] : read(tls.file);
       boolean same =
@@ -76,18 +97,30 @@ final class Access {
               && Arrays.equals(latest, pem);
       SSLContext context = same ? target.context : tls.newContext(latest);
       pem = latest;
-      return new Target(addresses, tokens, tls, context, allowFutureDomain);
+      return new Target(addresses, token, tls, context, allowFutureDomain);
     } catch (IOException | GeneralSecurityException e) {
-      throw new TicketException(
-          Kind.IO,
+      String message =
           "cannot use the CA file "
               + tls
               + settings.tlsOrigin
               + ": "
               + e
-              + "; tls must be off, system-roots, insecure-skip-verify or the path of the cluster's ca.pem",
-          e);
+              + "; tls must be off, system-roots, insecure-skip-verify or the path of the cluster's ca.pem";
+      String shown = withoutSecrets(message);
+      // The cause repeats the path.
+      throw new TicketException(Kind.IO, shown, shown.equals(message) ? e : null);
     }
+  }
+
+  /**
+   * Shortens each word that has the form of a generated secret, which a user may type in place of a
+   * path.
+   */
+  static String withoutSecrets(String text) {
+    // 32 bytes in Base64 leave four bits for the last character.
+    return text.replaceAll(
+        "(?<![\\w-])(?=[\\w-]*[A-Z])(?=[\\w-]*[a-z])([\\w-]{4})[\\w-]{38}[AEIMQUYcgkosw048](?![\\w-])",
+        "$1...(hidden)");
   }
 
   /** Removes white space, and the invisible characters that editors add to copied text. */

@@ -19,7 +19,7 @@ final class Acquire extends Request {
 
   private static final long WAIT_MAX_MS = 255_000;
   private static final long REPLY_GRACE = 5 * Time.SECOND;
-  private static final long ON_TIME = 50 * Time.MS;
+  private static final long LOOK_AGAIN = 50 * Time.MS;
   private static final int HOLDS_MAX = 32;
 
   final CompletableFuture<Lease> result = new CompletableFuture<>();
@@ -157,9 +157,7 @@ final class Acquire extends Request {
     } else {
       awaitWindow(target);
     }
-    if (target.timesWaits) {
-      target.window.probeIfDue(engine, target, request.key());
-    }
+    target.window.probeIfDue(engine, target, request.key());
   }
 
   /** A try-lock goes only to the leader, because any other node would cost it a setback. */
@@ -183,7 +181,7 @@ final class Acquire extends Request {
     }
     engine.unsent.add(this);
     if (timers.now >= deadline && mayOutlastWait()) {
-      timers.set(this, timers.now + ON_TIME);
+      timers.set(this, timers.now + LOOK_AGAIN);
     } else if (wait == 0 && cancel != null) {
       timers.set(this, tryEnds);
     } else {
@@ -231,7 +229,7 @@ final class Acquire extends Request {
     long limit =
         Math.max(
             wait == 0 ? began + REPLY_GRACE : deadline + target.grace(),
-            target.window.isFull() ? target.stallsAt() : timers.now + ON_TIME);
+            target.window.isFull() ? target.stallsAt() : timers.now + LOOK_AGAIN);
     if (timers.now < limit) {
       timers.set(this, limit);
     } else {
@@ -268,12 +266,9 @@ final class Acquire extends Request {
             request.limit,
             began / 1000,
             statedNow / 1000,
-            Wire.acquireText(request, target.timesWaits ? waitMs : 0, holds)));
-    // An older leader counts whole seconds. If its timeout comes on time, no leader check is
-    // needed.
-    boolean onTime = target.timesWaits || now + wireWait * Time.SECOND - deadline <= ON_TIME;
-    verdictDue = onTime ? Math.max(now, deadline) + target.grace() : Time.NEVER;
-    timers.set(this, Math.min(replyDue, onTime ? verdictDue : deadline));
+            Wire.acquireText(request, waitMs, holds)));
+    verdictDue = Math.max(now, deadline) + target.grace();
+    timers.set(this, Math.min(replyDue, verdictDue));
   }
 
   private Stream<Lease> outer() {
@@ -304,7 +299,7 @@ final class Acquire extends Request {
 
   /** The wait is over. The request stays open until it is clear whether a leader is serving it. */
   private void awaitVerdict() {
-    if (timers.now >= verdictDue && timers.now - verdictDue < LeaderCheck.PATIENCE) {
+    if (timers.now - verdictDue < LeaderCheck.PATIENCE) {
       verdictOverdue();
       return;
     }
@@ -410,9 +405,7 @@ final class Acquire extends Request {
           fail(
               new TicketException(
                   Kind.UNSUPPORTED,
-                  "a node is too old to lock '"
-                      + name()
-                      + "' in this way; upgrade every node to 0.2.0 or later"));
+                  "a node is too old to lock '" + name() + "' in this way; finish the upgrade"));
       default -> {
         String use =
             reply.opcode() == 'K'

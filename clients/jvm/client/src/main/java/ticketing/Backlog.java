@@ -42,7 +42,7 @@ final class Backlog {
 
   /** Returns whether the call may be sent now. Otherwise it keeps or takes its position here. */
   boolean admit(Acquire call, Session target) {
-    if (target.timesWaits && target.window.isFull() || !enteredAt.isEmpty() && head() != call) {
+    if (target.window.isFull() || !enteredAt.isEmpty() && head() != call) {
       if (enteredAt.isEmpty()) {
         emptyAt = timers.now;
         delay = 0;

@@ -7,20 +7,12 @@ import org.jspecify.annotations.Nullable;
 /**
  * A server's first line.
  *
- * @param current whether the server has all the features of 0.2.0
- * @param timesWaits whether the server ends a wait to the millisecond
- * @param queueFull whether the server can reply with {@code F}
+ * @param supported whether the server has every feature that this library needs
  * @param inOutage whether the node has known no serving leader for 2 s
  * @param node the node's own client address
  */
 record Banner(
-    boolean current,
-    boolean timesWaits,
-    boolean queueFull,
-    boolean inOutage,
-    @Nullable Domain domain,
-    String node,
-    String nonce) {
+    boolean supported, boolean inOutage, @Nullable Domain domain, String node, String nonce) {
   /** One lifetime of a cluster, from its bootstrap to its loss of quorum. */
   record Domain(String name, long firstToken, boolean standalone) {
     boolean supersedes(Domain other) {
@@ -71,9 +63,7 @@ record Banner(
       }
     }
     return new Banner(
-        fields.containsAll(List.of("x", "w", "r", "i")),
-        fields.contains("m"),
-        fields.contains("f"),
+        fields.containsAll(List.of("x", "w", "r", "i", "m", "f")),
         fields.contains("o"),
         domain,
         node,

@@ -1,6 +1,5 @@
 package ticketing;
 
-import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.github.wasabithumb.jtoml.JToml;
@@ -29,6 +28,12 @@ import org.jspecify.annotations.Nullable;
 final class ConfigFile implements Supplier<Access.Settings> {
   private static final String NAME = "client.toml";
   private static final Set<String> KEYS = Set.of("addrs", "token", "token_file", "tls");
+
+  /**
+   * The parser recurses for each level without a limit. A real file has a few dozen of these marks.
+   */
+  private static final int NESTING_MARKS_MAX = 1000;
+
   private static final JToml TOML =
       JToml.jToml(JTomlOptions.builder().set(JTomlOption.COMPLIANCE, SpecVersion.V1_0_0).build());
 
@@ -92,16 +97,19 @@ final class ConfigFile implements Supplier<Access.Settings> {
   }
 
   private TomlTable parse(String text) {
-    long line = TomlNesting.tooDeep(text);
-    if (line > 0) {
-      throw invalid(
-          "line " + line + " is nested deeper than the limit of " + TomlNesting.MAX + " levels");
+    if (text.chars().filter(each -> "[{.".indexOf(each) >= 0).count() > NESTING_MARKS_MAX) {
+      throw invalid("it is nested too deeply; check that this is the right file");
     }
     // The parser's own message could quote the client token.
     try {
       return TOML.readFromString(text);
     } catch (TomlLocalParseException e) {
-      throw invalid("line " + e.getLineNumber() + " is not TOML");
+      // The parser counts from 0, and may have read a few characters ahead.
+      throw invalid(
+          "it is not TOML near line "
+              + (e.getLineNumber() + 1)
+              + ", column "
+              + (e.getColumnNumber() + 1));
     } catch (TomlException e) {
       throw invalid("it is not TOML, or repeats a key");
     }
@@ -166,14 +174,11 @@ final class ConfigFile implements Supplier<Access.Settings> {
 
   private String text(Path file) {
     try {
-      byte[] bytes = Access.read(file);
-      if (new String(bytes, ISO_8859_1).matches("(?s)(\\xFF\\xFE|\\xFE\\xFF).*")) {
-        throw invalid(file.getFileName() + " is UTF-16 and must be saved as UTF-8");
-      }
-      String text = UTF_8.newDecoder().decode(ByteBuffer.wrap(bytes)).toString();
+      String text = UTF_8.newDecoder().decode(ByteBuffer.wrap(Access.read(file))).toString();
       return text.replaceFirst("^\\x{FEFF}", "").replaceAll("\r\n?", "\n");
     } catch (CharacterCodingException e) {
-      throw invalid(file.getFileName() + " must be saved as UTF-8");
+      throw invalid(
+          file.getFileName() + " is not UTF-8 text; save it as UTF-8, not as UTF-16 or ANSI");
     } catch (IOException e) {
       throw invalid("reading " + file.getFileName() + " failed with " + e);
     }
@@ -182,7 +187,9 @@ final class ConfigFile implements Supplier<Access.Settings> {
   private InvalidInputException invalid(String reason) {
     return new InvalidInputException(
         "path",
-        String.valueOf(path),
-        "a valid client.toml, but " + reason + "; `ticketing config check` explains more");
+        Access.withoutSecrets(String.valueOf(path)),
+        "a valid client.toml, but "
+            + Access.withoutSecrets(reason)
+            + "; `ticketing config check` explains more");
   }
 }

@@ -69,37 +69,35 @@ final class Dial {
   static Opened open(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
       throws IOException {
     String address = slot.address;
-    for (String token : target.tokens()) {
-      try (Selector selector = Selector.open()) {
-        Opened opened = new Dial(slot, target, selector).attempt(hosts, token);
-        if (opened != null) {
-          return opened;
-        }
-      } catch (ProtocolException e) {
-        throw new TicketException(
-            Kind.PROTOCOL,
-            "cannot use "
-                + address
-                + ": "
-                + e.getMessage()
-                + "; check that this is a node's client port",
-            e);
-      } catch (SSLException e) {
-        if (e.getCause() instanceof CertificateException) {
-          throw new TicketException(
-              Kind.IO,
-              "the certificate of "
-                  + address
-                  + " is not trusted ("
-                  + e.getMessage()
-                  + "); check the CA file and the address",
-              e);
-        }
-        throw e;
+    try (Selector selector = Selector.open()) {
+      Opened opened = new Dial(slot, target, selector).attempt(hosts);
+      if (opened != null) {
+        return opened;
       }
+    } catch (ProtocolException e) {
+      throw new TicketException(
+          Kind.PROTOCOL,
+          "cannot use "
+              + address
+              + ": "
+              + e.getMessage()
+              + "; check that this is a node's client port",
+          e);
+    } catch (SSLException e) {
+      if (e.getCause() instanceof CertificateException) {
+        throw new TicketException(
+            Kind.IO,
+            "the certificate of "
+                + address
+                + " is not trusted ("
+                + e.getMessage()
+                + "); check the CA file and the address",
+            e);
+      }
+      throw e;
     }
     boolean withheld =
-        target.tokens().stream().allMatch(String::isEmpty)
+        target.token().isEmpty()
             && !System.getenv().getOrDefault("TICKETING_WITHHELD", "").isEmpty();
     throw new TicketException(
         Kind.AUTH,
@@ -110,13 +108,13 @@ final class Dial {
   }
 
   /** Returns null if the node rejects the token. */
-  private @Nullable Opened attempt(List<InetAddress> hosts, String token) throws IOException {
+  private @Nullable Opened attempt(List<InetAddress> hosts) throws IOException {
     Opened opened = null;
     List<SocketChannel> channels = new ArrayList<>();
     try {
       // A new JVM is slow to set up TLS, which must not use up the node's time for the handshake.
       SSLEngine tls = newTls();
-      opened = handshake(new Link(connect(hosts, channels), tls), token);
+      opened = handshake(new Link(connect(hosts, channels), tls));
       return opened;
     } finally {
       for (SocketChannel channel : channels) {
@@ -176,7 +174,7 @@ final class Dial {
     return tls;
   }
 
-  private @Nullable Opened handshake(Link link, String token) throws IOException {
+  private @Nullable Opened handshake(Link link) throws IOException {
     selector.keys().stream()
         .filter(key -> key.channel() != link.channel)
         .forEach(SelectionKey::cancel);
@@ -196,10 +194,12 @@ final class Dial {
       throw refusal(first);
     }
     Banner banner = Banner.parse(first);
-    if (!banner.current()) {
+    if (!banner.supported()) {
       throw new TicketException(
           Kind.UNSUPPORTED,
-          address + " is too old for this library; upgrade the nodes to 0.2.0 or later");
+          "cannot use "
+              + address
+              + ": the node is too old for this library; upgrade the cluster to 1.10 or later");
     }
     if (banner.domain() != null
         && !target.allowFutureDomain()
@@ -211,7 +211,7 @@ final class Dial {
               + " is dated more than 60 days ahead; check the clocks of both machines, and if they are right,"
               + " build the broker with allowFutureDomain(true)");
     }
-    link.queue((Wire.response(token, banner.nonce()) + "\n").getBytes(UTF_8));
+    link.queue((Wire.response(target.token(), banner.nonce()) + "\n").getBytes(UTF_8));
     long sentAt = Time.now();
     String last = line(link, "reply to the client token");
     if ("Eauth_failed".equals(last)) {

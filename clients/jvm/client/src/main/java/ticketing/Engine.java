@@ -65,6 +65,9 @@ final class Engine {
   private boolean routesChanged = true;
   private long rescanAt;
 
+  /** The wall clock minus the elapsed clock, at the latest reading. */
+  private long wallOffsetMs;
+
   Engine(Shell shell, String name, Random random, long now) {
     this.shell = shell;
     this.name = name;
@@ -81,6 +84,18 @@ final class Engine {
       pool.sessions.forEach(session -> session.staleness = 2);
       pool.beginSearch();
       routesChanged();
+    }
+  }
+
+  /**
+   * Notices that the machine has slept, which the elapsed clock does not count. The wall clock may
+   * also just have been set, so only the leader decides whether a lease has ended.
+   */
+  void readWallClock(long epochMs) {
+    long before = wallOffsetMs;
+    wallOffsetMs = epochMs - timers.now / Time.MS;
+    if (wallOffsetMs - before > Time.SECOND / Time.MS) {
+      List.copyOf(leases).forEach(Lease::doubt);
     }
   }
 
@@ -183,10 +198,9 @@ final class Engine {
   /** Takes over a connection whose handshake is complete. */
   void opened(Session session, @Nullable String leader) {
     pool.opened(session);
+    shell.announced(session.node);
     shell.write(session, Wire.hello(name));
-    if (session.queueFull) {
-      shell.write(session, Wire.readsQueueFull());
-    }
+    shell.write(session, Wire.readsQueueFull());
     shell.write(session, Wire.clockSample(timers.now / 1000));
     shell.event(Event.Type.CONNECTED, session.slot.address, 0, Origin.NONE, "");
     // A restarting standalone node names itself before it has a domain, and never sends a hint.
@@ -223,7 +237,12 @@ final class Engine {
         }
         shell.write(session, Wire.clockSample(timers.now / 1000));
       }
-      case 'L' -> pool.hinted(session, reply.text());
+      case 'L' -> {
+        // A node sends a hint only after an election, so even the former leader is worth a fast
+        // search.
+        pool.hurrySearch();
+        pool.hinted(session, reply.text());
+      }
       case 'M' -> {
         session.handedOver = true;
         pool.beginHandover(session);

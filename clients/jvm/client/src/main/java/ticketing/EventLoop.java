@@ -72,7 +72,7 @@ final class EventLoop implements Shell {
 
   EventLoop(Access access, String name) {
     this.access = access;
-    Access.Target target = access.refresh(this::warn);
+    Access.Target target = access.refresh(this::log);
     try {
       selector = Selector.open();
     } catch (IOException e) {
@@ -272,6 +272,7 @@ final class EventLoop implements Shell {
     (due ? List.copyOf(links.keySet()) : readable).forEach(this::read);
     // After a freeze among these reads, the sockets must be read again before any timer runs.
     if (due && engine.timers.now - began < Time.SECOND) {
+      engine.readWallClock(System.currentTimeMillis());
       engine.tick();
       tickAt = began + Engine.TICK;
       started.removeIf(call -> call.result().isDone());
@@ -377,7 +378,7 @@ final class EventLoop implements Shell {
 
   private void connect(Pool.Slot slot) {
     try {
-      Access.Target target = access.refresh(this::warn);
+      Access.Target target = access.refresh(this::log);
       post(() -> engine.pool.configure(target.addresses(), target.tls().verifies()));
       slot.blockedAt = Time.now();
       List<InetAddress> hosts = resolver.resolve(Wire.host(slot.address));
@@ -422,6 +423,11 @@ final class EventLoop implements Shell {
   }
 
   @Override
+  public void announced(String address) {
+    access.known.add(address);
+  }
+
+  @Override
   public void log(Level level, String message) {
     reports.log(level, message);
   }
@@ -429,10 +435,6 @@ final class EventLoop implements Shell {
   @Override
   public void event(Event.Type type, String subject, long nanos, Origin origin, String outcome) {
     reports.event(type, subject, nanos, origin, outcome);
-  }
-
-  private void warn(String message) {
-    log(Level.WARNING, message);
   }
 
   /** Runs when the JVM exits. It leaves the broker open, because other hooks may still use it. */

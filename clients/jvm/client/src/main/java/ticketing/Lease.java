@@ -46,11 +46,17 @@ final class Lease extends Timers.Task {
   private long end;
   private boolean uncertain;
   private boolean autoExtend;
-  private boolean extending;
+
+  /** Whether an automatic extension or inspection is open. */
+  private boolean asking;
+
   private long retryAt;
 
+  /** When the wall clock last jumped, unless the leader has answered a later request. */
+  private long doubtedAt = Time.NEVER;
+
   /** Whether the cluster is known to have forgotten the grant. */
-  private boolean gone;
+  private volatile boolean gone;
 
   private @Nullable CompletableFuture<Boolean> release;
 
@@ -133,6 +139,10 @@ final class Lease extends Timers.Task {
     return true;
   }
 
+  private synchronized void shorten(long reportedEnd) {
+    end = Math.min(end, reportedEnd);
+  }
+
   void start() {
     engine.leases.add(this);
     onTimer();
@@ -145,15 +155,56 @@ final class Lease extends Timers.Task {
     } else if (is(State.UNCERTAIN)) {
       timers.set(this, end);
     } else if (is(State.HELD)) {
-      long extendAt =
-          autoExtend && !extending && !engine.closing && !isPastLimit()
-              ? Math.max(retryAt, end - request.leaseSeconds * Time.SECOND * 2 / 3)
-              : Time.NEVER;
-      timers.set(this, extendAt <= timers.now ? end : Math.min(end, extendAt));
-      if (extendAt <= timers.now) {
+      boolean extend = autoExtend && !isPastLimit();
+      long planned = extend ? end - request.leaseSeconds * Time.SECOND * 2 / 3 : Time.NEVER;
+      long askAt =
+          asking || engine.closing ? Time.NEVER : Math.max(retryAt, Math.min(doubtedAt, planned));
+      timers.set(this, askAt <= timers.now ? end : Math.min(end, askAt));
+      if (askAt <= timers.now && extend) {
         extendAutomatically();
+      } else if (askAt <= timers.now) {
+        askForEnd();
       }
     }
+  }
+
+  /** Asks the leader at once whether the grant has outlasted a sleep of the machine. */
+  void doubt() {
+    doubtedAt = timers.now;
+    onTimer();
+  }
+
+  /** Shortens a lease that must not be extended to what the leader reports. */
+  private void askForEnd() {
+    long began = timers.now;
+    long believed = end;
+    asking = true;
+    Inspection inspection =
+        new Inspection(engine, request.key(), Wire.AT_ONCE, token, began + Control.DEADLINE);
+    inspection.result.whenComplete(
+        (found, error) -> {
+          // The answer may be older than an extension that was confirmed meanwhile.
+          boolean current = error == null && end == believed;
+          if (current && is(State.HELD)) {
+            found.holders().stream()
+                .filter(holder -> holder.token() == token)
+                .findAny()
+                .ifPresentOrElse(
+                    holder -> shorten(began + discounted(holder.remaining().toNanos())),
+                    () -> lose(true, "the cluster says that it is not held"));
+          }
+          asked(began, current);
+        });
+    engine.submit(inspection);
+  }
+
+  private void asked(long began, boolean answered) {
+    asking = false;
+    retryAt = timers.now + (answered ? 0 : RETRY);
+    if (answered && began >= doubtedAt) {
+      doubtedAt = Time.NEVER;
+    }
+    onTimer();
   }
 
   /** Forgets the grant without telling the cluster. */
@@ -177,16 +228,27 @@ final class Lease extends Timers.Task {
   }
 
   private String ranOut(String step) {
-    return "its lease ran out before "
-        + step
-        + (request.extendFor > 0 && isPastLimit()
-            ? ", because the work outlasted the limit of withAutoExtendFor; raise that if the work was healthy"
-            : "");
+    return "its lease ran out before " + step + ownCause(timers.now);
+  }
+
+  /** Returns the error for a holder whose lease has ended. */
+  TicketException lostError() {
+    return TicketException.lost(request.key(), ownCause(Time.now()));
+  }
+
+  /** Names the caller's own option, if that has let the lease run out. */
+  private synchronized String ownCause(long now) {
+    if (gone || now < end || end - grantedAt < request.extendFor) {
+      return "";
+    }
+    return request.extendFor == 0
+        ? ", because withAutoExtend is off (turn that on, or use a longer lease)"
+        : ", because the work outlasted the limit of withAutoExtendFor (raise that limit, or shorten the work)";
   }
 
   /** Resumes the upkeep after an error has cut any step short. */
   void recover() {
-    extending = false;
+    asking = false;
     if (release != null && !release.isDone()) {
       release = null;
     }
@@ -210,17 +272,16 @@ final class Lease extends Timers.Task {
               + "' will expire, because its ticket was dropped, or its view's thread has ended; release every lock, and keep a reference to its ticket until then");
       return;
     }
-    extending = true;
+    asking = true;
+    long began = timers.now;
     extend(request.leaseSeconds)
         .whenComplete(
             (held, error) -> {
-              extending = false;
-              retryAt = timers.now + (error == null ? 0 : RETRY);
               if (error instanceof TicketException failure && failure.kind() == Kind.DENIED) {
                 autoExtend = false;
                 engine.shell.log(Level.WARNING, failure.getMessage());
               }
-              onTimer();
+              asked(began, error == null);
             });
   }
 

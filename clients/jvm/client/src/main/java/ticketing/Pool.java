@@ -18,6 +18,8 @@ final class Pool {
   private static final long DEPOSED = 2 * Time.SECOND;
   private static final int LEARNED_MAX = 8;
   private static final int FAST_REDIALS = 20;
+  private static final int SLOW_REDIALS = 5;
+  private static final long BACK_OFF_MAX = 3200 * Time.MS;
 
   /** The place for one connection. */
   static final class Slot {
@@ -47,6 +49,9 @@ final class Pool {
 
     /** What to report while the dial waits for the banner. Its thread sets it. */
     volatile @Nullable String pending;
+
+    /** Whether the latest session was closed to seek the leader behind a load balancer. */
+    boolean redialled;
 
     int failures;
     long dialAt;
@@ -236,10 +241,20 @@ final class Pool {
   private void setLeader(@Nullable String address) {
     if (!Objects.equals(leader, address)) {
       leader = address;
+      if (address != null) {
+        engine.shell.announced(address);
+        hurrySearch();
+      }
       leaderlessAt = timers.now;
       slots.stream().filter(slot -> slot.address.equals(address)).forEach(slot -> slot.dialAt = 0);
       engine.routesChanged();
     }
+  }
+
+  /** Restores the fast pace of the search behind a load balancer. */
+  void hurrySearch() {
+    redials = 0;
+    redialAt = Math.min(redialAt, timers.now + redialPause());
   }
 
   void beginSearch() {
@@ -362,7 +377,10 @@ final class Pool {
   /** Records a failed dial. Every kind but {@code NOT_CONNECTED} is a permanent failure. */
   void dialFailed(Slot slot, TicketException failure) {
     if (slot.failure == null || slot.failure.kind() != failure.kind()) {
-      engine.shell.log(Level.WARNING, failure.getMessage());
+      // A search behind a load balancer often meets a node that is down.
+      engine.shell.log(
+          slot.redialled && failure.kind() == Kind.NOT_CONNECTED ? Level.INFO : Level.WARNING,
+          failure.getMessage());
     }
     endDial(slot, failure);
     slot.failedAt = timers.now;
@@ -379,6 +397,7 @@ final class Pool {
       slot.session.replaced = true;
     }
     slot.session = session;
+    slot.redialled = false;
     slot.node = session.node;
     session.replaced = !slots.contains(slot);
     sessions.add(session);
@@ -410,7 +429,19 @@ final class Pool {
 
   private void backOff(Slot slot) {
     long delay = 100 * Time.MS << Math.min(slot.failures++, 5);
-    slot.dialAt = timers.now + (long) (delay * (0.75 + engine.random.nextDouble() / 4));
+    slot.dialAt = timers.now + jittered(delay);
+  }
+
+  private long jittered(long delay) {
+    return (long) (delay * (0.75 + engine.random.nextDouble() / 4));
+  }
+
+  /** A search that lasts meets an outage, so it slows down to the longest delay of the back-off. */
+  private long redialPause() {
+    if (redials < FAST_REDIALS) {
+      return 20 * Time.MS;
+    }
+    return redials < FAST_REDIALS + SLOW_REDIALS ? 550 * Time.MS : jittered(BACK_OFF_MAX);
   }
 
   private void remove(Slot slot) {
@@ -469,7 +500,9 @@ final class Pool {
         engine.close(session, null);
         session.slot.failures = 0;
         session.slot.dialAt = 0;
-        redialAt = timers.now + (++redials < FAST_REDIALS ? 20 : 550) * Time.MS;
+        session.slot.redialled = true;
+        redials++;
+        redialAt = timers.now + redialPause();
         return;
       }
     }

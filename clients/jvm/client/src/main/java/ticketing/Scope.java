@@ -45,7 +45,7 @@ final class Scope {
                 throw (RuntimeException) Call.unwrap(error);
               }
               if (!held) {
-                throw TicketException.lost(ticket.key());
+                throw ticket.lostError();
               }
               return value;
             });

@@ -22,8 +22,6 @@ final class Session {
   final Pool.Slot slot;
   final String node;
   final Banner.@Nullable Domain domain;
-  final boolean timesWaits;
-  final boolean queueFull;
 
   /** Whether the node had only just lost its leader, if it named none when the session opened. */
   final boolean recentlyLed;
@@ -74,8 +72,6 @@ final class Session {
     this.slot = slot;
     node = banner.node();
     domain = banner.domain();
-    timesWaits = banner.timesWaits();
-    queueFull = banner.queueFull();
     recentlyLed = domain != null && !banner.inOutage();
     window = new Window(roundTrip);
     openedAt = now;
@@ -91,7 +87,7 @@ final class Session {
 
   /** Returns whether a missing reply means overload, and not an outage. */
   boolean isServing(long now) {
-    return timesWaits && now - servedAt <= grace();
+    return now - servedAt <= grace();
   }
 
   /** Returns how long a reply may take that the leader owes at once. */

@@ -180,7 +180,7 @@ public class Ticket implements AutoCloseable {
   @Override
   public void close() {
     if (!release()) {
-      throw TicketException.lost(key());
+      throw lostError();
     }
   }
 
@@ -234,6 +234,10 @@ public class Ticket implements AutoCloseable {
   @Override
   public String toString() {
     return "Ticket" + keys() + " with token " + token();
+  }
+
+  TicketException lostError() {
+    return lease == null ? TicketException.lost(key()) : lease.lostError();
   }
 
   Interrupter interrupter() {

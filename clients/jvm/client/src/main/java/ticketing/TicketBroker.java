@@ -44,6 +44,10 @@ public final class TicketBroker implements AutoCloseable {
    * Connects to the cluster in the {@code client.toml} that {@code TICKETING_CONFIG} names, or else
    * in the first one in {@code .}, {@code ./ticketing-cluster} and {@code ~/.config/ticketing}.
    * Unlike the command, it ignores contexts and a node's directory.
+   *
+   * <p>The broker reads the file again before each connection attempt. It ignores a file that lists
+   * no known address of its cluster, and logs an error, because that file may describe another
+   * cluster.
    */
   public static TicketBroker fromConfig() {
     return builder().build();
@@ -151,7 +155,8 @@ public final class TicketBroker implements AutoCloseable {
    * ends. A call also skips while the previous run holds the key. After an outage, the first rule
    * covers only calls within half of the hold.
    *
-   * <p>The call waits neither for the hold nor for the reply to its release.
+   * <p>The call waits up to 5 s for the reply to its release, and succeeds without one. It never
+   * waits for the hold.
    *
    * @param request an exclusive lock on one key, without a wait
    * @param hold 1 to 250 s: more than twice the gap between the hosts' starts, and less than the
@@ -178,15 +183,23 @@ public final class TicketBroker implements AutoCloseable {
     try {
       job.run(ticket);
     } catch (Throwable e) {
-      if (!ticket.releaseUnconfirmed()) {
-        e.addSuppressed(TicketException.lost(ticket.key()));
+      if (!endRun(ticket)) {
+        e.addSuppressed(ticket.lostError());
       }
       throw e;
     }
-    if (!ticket.releaseUnconfirmed()) { // Unlike close(), this works on a closed broker.
-      throw TicketException.lost(ticket.key());
+    if (!endRun(ticket)) {
+      throw ticket.lostError();
     }
     return true;
+  }
+
+  /** Returns whether the ticket was held. Unlike its close(), this works on a closed broker. */
+  private boolean endRun(Ticket ticket) {
+    boolean held = ticket.releaseUnconfirmed();
+    // A serverless platform may freeze the process as soon as the caller returns.
+    loop.when(() -> !engine.unconfirmed.containsKey(ticket.key()), Time.NEVER).join();
+    return held;
   }
 
   /** The work of a scheduled job. */

@@ -174,10 +174,16 @@ public class TicketException extends RuntimeException {
   }
 
   static TicketException lost(String key) {
+    return lost(key, "");
+  }
+
+  static TicketException lost(String key, String cause) {
     return new TicketException(
         Kind.LEASE_LOST,
         "the lease on '"
             + key
-            + "' has ended, so another caller may have held the key; check or repeat the work");
+            + "' has ended"
+            + cause
+            + "; another caller may have held the key, so check or repeat the work");
   }
 }

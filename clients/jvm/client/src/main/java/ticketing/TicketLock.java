@@ -129,7 +129,7 @@ public final class TicketLock implements Lock {
     }
     // A new grant would let the outer block go on with what it read under the old one.
     if (!hold.ticket.isHeld()) {
-      throw TicketException.lost(request.key());
+      throw hold.ticket.lostError();
     }
     locks.enter(name, hold);
     return true;

@@ -21,6 +21,7 @@ import java.util.Queue;
 import java.util.Random;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
+import java.util.function.IntUnaryOperator;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -30,7 +31,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, true, true, false, new Banner.Domain("1.a", 1, false), "a:1", "");
+      new Banner(true, false, new Banner.Domain("1.a", 1, false), "a:1", "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -43,6 +44,7 @@ class EngineTest {
     final Map<Long, Long> tokenOfOwner = new HashMap<>();
     final Set<Long> cancelled = new HashSet<>();
     final Set<Long> firsts = new HashSet<>();
+    final Set<String> announced = new HashSet<>();
     final List<String> logs = new ArrayList<>();
     final List<Event.Type> events = new ArrayList<>();
     String lastText = "";
@@ -68,6 +70,11 @@ class EngineTest {
     @Override
     public void close(Session session) {
       replies.removeIf(frame -> frame.session == session);
+    }
+
+    @Override
+    public void announced(String address) {
+      announced.add(address);
     }
 
     @Override
@@ -260,6 +267,73 @@ class EngineTest {
   }
 
   @Test
+  void aJumpOfTheWallClockLosesOnlyTheLeaseThatTheLeaderNoLongerHas() {
+    World world = new World(1);
+    world.engine.readWallClock(1_000_000);
+    Acquire kept = world.acquire(LockRequest.of("k"));
+    Acquire ended = world.acquire(LockRequest.of("k"));
+    world.run(30);
+    world.tokenOfOwner.values().remove(ended.result.join().token);
+    for (long wallMs : new long[] {1_000_030, 0}) {
+      world.engine.readWallClock(wallMs);
+      assertEquals(0, world.unread('X'));
+    }
+    world.engine.readWallClock(3_600_000);
+    assertEquals(2, world.unread('X'));
+    assertFalse(ended.result.join().lost.isDone());
+    world.run(30);
+    assertTrue(ended.result.join().lost.getNow(false));
+    assertFalse(kept.result.join().lost.isDone());
+    assertEquals(0, world.unread('X'));
+  }
+
+  @Test
+  void afterAJumpOfTheWallClockAFixedLeaseIsInspectedAndNotExtended() {
+    for (String holder : List.of("0\r0\r", "1\r0\r\r1\r29000\r1000\r30\r0\r0\r\r\r")) {
+      World world = new World(1);
+      Acquire call = world.acquire(LockRequest.of("k").withAutoExtend(false));
+      world.run(30);
+      world.engine.readWallClock(3_600_000);
+      assertEquals(List.of(1L, 0L), Stream.of('I', 'X').map(world::unread).toList());
+      Frame inspection = world.requests.remove();
+      byte[] state = Wire.numbered('S', inspection.bytes.getLong(1), "k\r1\r" + holder);
+      world.engine.received(inspection.session, ByteBuffer.wrap(state));
+      long left = call.result.join().remaining(world.engine.timers.now);
+      assertEquals(holder.startsWith("0") ? 0 : 998 * Time.MS, left);
+      assertTrue(world.requests.isEmpty());
+    }
+  }
+
+  @Test
+  void theSearchBehindABalancerBacksOffUntilTheNextElection() {
+    World world = new World(1);
+    Banner follower = new Banner(true, false, BANNER.domain(), "b:1", "");
+    IntUnaryOperator dialsWithin =
+        ms -> {
+          int dials = 0;
+          for (int passed = 0; passed < ms; passed += 10) {
+            dials += world.dials.size();
+            world.dials.forEach(
+                slot ->
+                    world.engine.opened(
+                        new Session(slot, follower, 0, world.engine.timers.now), "c:1"));
+            world.dials.clear();
+            world.engine.pool.sessions.forEach(
+                session -> session.heardAt = world.engine.timers.now);
+            world.pause(10);
+          }
+          return dials;
+        };
+    assertTrue(dialsWithin.applyAsInt(10_000) > 25);
+    int inOutage = dialsWithin.applyAsInt(32_000);
+    assertTrue(inOutage >= 9 && inOutage <= 14, inOutage + " dials");
+    world.engine.received(
+        world.engine.pool.sessions.get(0), ByteBuffer.wrap("Lc:1\n".getBytes(UTF_8)));
+    assertTrue(dialsWithin.applyAsInt(1000) >= 10);
+    assertEquals(Set.of("b:1", "c:1"), world.announced);
+  }
+
+  @Test
   void anyCallsOutageMarksRefusalsUntilTheLeaderSpeaks() {
     for (boolean inspects : List.of(true, false)) {
       World world = new World(1);
@@ -352,10 +426,7 @@ class EngineTest {
     world.engine.settle();
     Session early =
         new Session(
-            world.dials.remove(0),
-            new Banner(true, true, true, false, null, "a:1", ""),
-            0,
-            Time.SECOND);
+            world.dials.remove(0), new Banner(true, false, null, "a:1", ""), 0, Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);

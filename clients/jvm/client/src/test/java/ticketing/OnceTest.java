@@ -66,6 +66,17 @@ class OnceTest extends OnANode {
   }
 
   @Test
+  void aLeaseThatEndsAtItsLimitOnExtensionNamesThatLimit() {
+    LockRequest limited = brief(key).withAutoExtendFor(Duration.ofMillis(1));
+    String message =
+        assertThrows(
+                TicketException.class,
+                () -> broker.once(limited, HOLD, ticket -> ticket.whenLost().join()))
+            .getMessage();
+    assertTrue(message.contains("withAutoExtendFor"), message);
+  }
+
+  @Test
   void aJobThatOutlivesItsBrokerHasStillRun() throws Exception {
     assertTrue(broker.once(key, HOLD, ticket -> broker.close()));
   }

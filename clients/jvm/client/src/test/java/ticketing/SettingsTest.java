@@ -9,11 +9,13 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.grack.nanojson.JsonObject;
 import com.grack.nanojson.JsonParser;
+import java.lang.System.Logger.Level;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Locale;
@@ -54,7 +56,8 @@ class SettingsTest {
     Access access = new Access(new ConfigFile(folder, Map.of()), false);
     if (vector.has("error")) {
       String message =
-          assertThrows(InvalidInputException.class, () -> access.refresh(Assertions::fail), name)
+          assertThrows(
+                  InvalidInputException.class, () -> access.refresh(SettingsTest::failOnLog), name)
               .getMessage();
       assertTrue(
           message
@@ -64,9 +67,9 @@ class SettingsTest {
       assertFalse(message.contains("s3cret"), message);
       return;
     }
-    Access.Target target = assertDoesNotThrow(() -> access.refresh(Assertions::fail), name);
+    Access.Target target = assertDoesNotThrow(() -> access.refresh(SettingsTest::failOnLog), name);
     assertEquals(vector.getArray("addrs"), target.addresses(), name);
-    assertEquals(vector.getString("token"), target.tokens().get(0), name);
+    assertEquals(vector.getString("token"), target.token(), name);
     assertEquals(
         vector.get("tls") instanceof JsonObject ca
             ? folder.resolve(ca.getString("file")).toString()
@@ -75,10 +78,14 @@ class SettingsTest {
         name);
   }
 
+  private static void failOnLog(Level level, String message) {
+    Assertions.fail(level + ": " + message);
+  }
+
   private static Access.Target read(Path folder, String content, Map<String, String> variables)
       throws Exception {
     Files.writeString(folder.resolve("client.toml"), content);
-    return new Access(new ConfigFile(folder, variables), false).refresh(Assertions::fail);
+    return new Access(new ConfigFile(folder, variables), false).refresh(SettingsTest::failOnLog);
   }
 
   @Test
@@ -98,14 +105,14 @@ class SettingsTest {
             "larger than 1 MiB",
             "#".repeat((1 << 20) + 1),
             "larger than 1 MiB",
-            "addrs = 'a'\n" + "a.".repeat(16) + "a = 1",
-            "line 2 is nested deeper than the limit of 16",
-            "a.".repeat(15) + "a = 1",
-            "is unknown",
+            "a.".repeat(100_000) + "a = 1",
+            "nested too deeply",
             "addrs = " + "[".repeat(100_000),
-            "nested deeper",
-            "a = \"\"\"\n\\\"\"\"\"\" # '\nb = " + "{".repeat(17),
-            "line 3 is nested deeper");
+            "nested too deeply",
+            "addrs = " + "{a = ".repeat(999),
+            "is not TOML",
+            "addrs = 'a'\ntoken = s3cret",
+            "line 2, column");
     causes.forEach(
         (content, cause) -> {
           String message =
@@ -118,11 +125,32 @@ class SettingsTest {
   }
 
   @Test
-  void theNestingLimitSparesStringsAndComments(@TempDir Path folder) throws Exception {
-    String deep = "[{.".repeat(20);
-    for (String token : List.of("'%s'", "\"\\\"%s\"", "'''\n'%s''''")) {
-      String content = "# " + deep + "\naddrs = ['a']\ntoken = " + token.formatted(deep);
-      assertTrue(read(folder, content, Map.of()).tokens().get(0).contains(deep), token);
+  void aChangedFileCountsOnlyIfItSharesAnAddressWithTheCluster(@TempDir Path folder)
+      throws Exception {
+    Access access = new Access(new ConfigFile(folder, Map.of()), false);
+    access.known.add("announced:1");
+    List<Level> logged = new ArrayList<>();
+    List<String> followed = new ArrayList<>();
+    for (String addresses : List.of("a:1", "b:1", "b:1", "a:1,b:1", "announced:1", "b:1")) {
+      Files.writeString(
+          folder.resolve("client.toml"), "addrs = '%1$s'\ntoken = '%1$s'".formatted(addresses));
+      Access.Target target = access.refresh((level, message) -> logged.add(level));
+      assertEquals(String.join(",", target.addresses()), target.token());
+      followed.add(target.token());
+    }
+    assertEquals(List.of("a:1", "a:1", "a:1", "a:1,b:1", "announced:1", "b:1"), followed);
+    assertEquals(List.of(Level.ERROR), logged);
+  }
+
+  @Test
+  void aSecretInPlaceOfAPathIsNotRepeated(@TempDir Path folder) {
+    String secret = "Abcd-s3cret_" + "w".repeat(31);
+    for (String key : List.of("token_file", "tls")) {
+      String content = "addrs = 'a'\n" + key + " = '" + secret + "'";
+      TicketException error =
+          assertThrows(TicketException.class, () -> read(folder, content, Map.of()));
+      String message = error.getMessage() + error.getCause();
+      assertTrue(message.contains("Abcd...(hidden)") && !message.contains("s3cret"), message);
     }
   }
 

@@ -215,8 +215,6 @@ class WireTest {
           new Banner(
               false,
               false,
-              false,
-              false,
               domain,
               fields.getString("node_address", ""),
               fields.getString("nonce")),

@@ -28,7 +28,9 @@ public final class TicketingLockRegistry implements LockRegistry {
 
   /**
    * Uses the prefix and each lock key's {@code toString()} as the ticketing key, or {@link Keys#of}
-   * if that is not valid.
+   * if that is not valid. {@link #obtain} refuses a set, a map, an array or an object without a
+   * {@code toString()} of its own, also within a list or record, because its text can differ
+   * between processes.
    *
    * @param lease from 1 to 250 s; the broker extends it while the lock is held
    * @throws ticketing.InvalidInputException if the prefix or the lease is invalid
@@ -43,7 +45,8 @@ public final class TicketingLockRegistry implements LockRegistry {
 
   @Override
   public TicketLock obtain(Object lockKey) {
-    return broker.asLock(LockRequest.of(Keys.of(prefix, String.valueOf(lockKey))).withLease(lease));
+    return broker.asLock(
+        LockRequest.of(Keys.of(prefix, LockKeys.textOf(lockKey))).withLease(lease));
   }
 
   // LockRegistry is generic in Spring Integration 7, where this class implements its raw type.

@@ -9,6 +9,9 @@ import java.lang.ref.Reference;
 import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeoutException;
@@ -23,6 +26,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.integration.leader.Context;
 import org.springframework.integration.leader.DefaultCandidate;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+import ticketing.InvalidInputException;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
 import ticketing.TicketLock;
@@ -62,6 +66,29 @@ class RegistryTest {
             assertTrue(locks.obtain(key).isHeldByCurrentThread());
             replica.executeLocked(key + " ", () -> {});
           });
+    }
+  }
+
+  private record Seat(Object row) {}
+
+  private record Named(Object row) {
+    @Override
+    public String toString() {
+      return "named";
+    }
+  }
+
+  @Test
+  void aKeyWhoseTextCanDifferBetweenProcessesIsRefused() throws InterruptedException {
+    for (Object part : List.of(new Object(), new long[] {1}, Set.of(1, 2), Map.of(1, 2))) {
+      for (Object key : List.of(part, List.of(part), new Seat(part))) {
+        assertThrows(InvalidInputException.class, () -> locks.obtain(key));
+      }
+    }
+    for (Object key :
+        List.of(17, UUID.randomUUID(), new Seat(List.of(1)), new Named(new Object()))) {
+      locks.executeLocked(
+          key, () -> assertTrue(locks.obtain(key.toString()).isHeldByCurrentThread()));
     }
   }
 

@@ -1,0 +1,49 @@
+package ticketing.spring;
+
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
+import java.lang.reflect.RecordComponent;
+import java.util.Collection;
+import java.util.Map;
+import java.util.Set;
+import org.jspecify.annotations.Nullable;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+import ticketing.InvalidInputException;
+
+/** Turns a registry's lock key into text that is the same in every process. */
+final class LockKeys {
+  private LockKeys() {}
+
+  static String textOf(Object lockKey) {
+    checkStable(lockKey);
+    return String.valueOf(lockKey);
+  }
+
+  /** Two processes with different texts for one thing would both get a lock. */
+  private static void checkStable(@Nullable Object value) {
+    if (value == null || value instanceof String) {
+      return;
+    }
+    Method toString = ClassUtils.getMethod(value.getClass(), "toString");
+    if (value instanceof Set
+        || value instanceof Map
+        || toString.getDeclaringClass() == Object.class) {
+      throw new InvalidInputException(
+          "lockKey",
+          "with a " + value.getClass().getTypeName(),
+          "a value whose toString() is the same in every process; pass a string, such as the object's ID");
+    }
+    if (value instanceof Collection<?> items) {
+      items.forEach(LockKeys::checkStable);
+    } else if (value instanceof Record && Modifier.isFinal(toString.getModifiers())) {
+      // The compiler's toString(), which is final, prints every component.
+      for (RecordComponent component : value.getClass().getRecordComponents()) {
+        Method accessor = component.getAccessor();
+        if (accessor.trySetAccessible()) {
+          checkStable(ReflectionUtils.invokeMethod(accessor, value));
+        }
+      }
+    }
+  }
+}
