@@ -227,11 +227,12 @@ class Context:
         self._brokers.append(broker)
         return broker
 
-    async def configured_broker(self, config: Path) -> Broker:
+    async def configured_broker(self, config: Path, driver: Driver | None = None) -> Broker:
         """Create a broker from a `client.toml`."""
-        call = self._driver.begin("connect", config=str(config), name="")
+        driver = driver or self._driver
+        call = driver.begin("connect", config=str(config), name="")
         await call.answer()
-        self._brokers.append(Broker(self._driver, call.number))
+        self._brokers.append(Broker(driver, call.number))
         return self._brokers[-1]
 
     async def ready_broker(self, *servers: Server, **options: Any) -> Broker:

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from tests.conformance.context import Context, scenario
 from tests.conformance.scenarios.connections import serve
+from tests.conformance.scenarios.domains import NEWER
 from tests.conformance.scenarios.tls import tls_context
-from tests.conformance.server import Server
+from tests.conformance.server import DOMAIN, Server
 
 
 def write_config(path: Path, *servers: Server, **settings: str) -> Path:
@@ -58,6 +59,55 @@ async def a_holder_picks_up_new_addresses(ctx: Context) -> None:
     await old.stop()
     await new.opened()
     assert await ticket.released()
+
+
+@scenario("connections")
+async def a_broker_stays_with_its_cluster_when_its_file_names_another(ctx: Context) -> None:
+    own = await ctx.server(answers=serve, tokens=("own",))
+    other = await ctx.server(answers=serve, tokens=("other",), domain=NEWER)
+    config, driver = write_config(ctx.path("client.toml"), own, token="own"), await ctx.own_driver()
+    broker = await ctx.configured_broker(config, driver)
+    ticket = await broker.ticket(lease=120)
+    write_config(config, other, token="other")
+    for _ in range(2):
+        await own.opened(2)
+        dialled = len(own.sessions)
+        restart(own)
+        await own.session(dialled + 1)
+        assert await ticket.extended()
+    assert (await broker.ticket("another")).domain == DOMAIN
+    assert not other.sessions
+    await own.until(lambda: "restart the program" in driver.stderr(), "an error in the log")
+    assert driver.stderr().count(f"now lists {other.address}, and none of these is a known address") == 1
+
+
+@scenario("connections")
+async def a_file_may_name_only_a_node_that_the_cluster_announced(ctx: Context) -> None:
+    added = await ctx.server(answers=serve, tokens=("old",))
+    removed = await ctx.server(leader=added.address, tokens=("old",))
+    config = write_config(ctx.path("client.toml"), removed, token="old")
+    broker = await ctx.configured_broker(config)
+    await broker.until_routed_to(added)
+    ticket = await broker.ticket(lease=120)
+    write_config(config, added, token="rotated")
+    added.tokens = ("rotated",)
+    await removed.stop()
+    restart(added)
+    assert await ticket.extended()
+
+
+@scenario("connections")
+async def a_broker_follows_its_file_through_replacements_and_a_recovery(ctx: Context) -> None:
+    first, second = await ctx.server(answers=serve), await ctx.server(answers=serve)
+    recovered = await ctx.server(answers=serve, domain=NEWER)
+    config = write_config(ctx.path("client.toml"), first)
+    broker = await ctx.configured_broker(config)
+    assert await broker.ready()
+    for old, new in ((first, second), (second, recovered)):
+        write_config(config, old, new)
+        await old.stop()
+        await new.opened()
+    assert (await broker.lock("key").ticket()).domain == NEWER
 
 
 @scenario("connections")

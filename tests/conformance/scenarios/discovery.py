@@ -132,6 +132,27 @@ async def redialling_slows_down_if_the_leader_stays_out_of_reach(ctx: Context) -
 
 
 @scenario("client-library")
+async def a_broker_behind_a_balancer_backs_off_in_an_outage(ctx: Context) -> None:
+    rotation = itertools.cycle((True, False, False))
+
+    def banner(session: Session) -> bytes:
+        if not next(rotation):  # Two of three nodes are down.
+            session.end()
+            return b""
+        return banner_of(NODES[0], session)
+
+    server = await ctx.server(banner=banner, leader=None)
+    broker = await ctx.broker(server)
+    assert not await broker.ready(10)
+    dialled, began = len(server.sessions), now()
+    await asyncio.sleep(16)
+    # A redial takes up to three dials, and follows the previous one by 1.6 to 3.2 s.
+    assert 4 <= len(server.sessions) - dialled <= 3 + 3 * (now() - began) / 1.6
+    server.banner, server.leader = lambda session: banner_of(NODES[1], session), NODES[1]
+    assert await broker.ready(10), "only a redial finds this leader"
+
+
+@scenario("client-library")
 async def redialling_spares_a_session_with_a_pending_acquire(ctx: Context) -> None:
     server, _ = await load_balancer(ctx, NODES, leader=None)
     broker = await ctx.broker(server)

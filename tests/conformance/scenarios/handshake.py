@@ -218,6 +218,26 @@ async def the_hello_carries_the_program_name_in_64_bytes(ctx: Context) -> None:
     assert session.hello[1:-1].decode()
 
 
+@scenario("client-library")
+async def an_old_node_is_refused_with_the_next_step(ctx: Context) -> None:
+    for flags in (b"", b"+x", b"+x+w+r+i", b"+x+w+r+i+m"):
+        server = await ctx.server(banner=b"TICKETING/1%s 0123456789abcdef\n" % flags)
+        broker = await ctx.broker(server)
+        for call in (broker.begin("wait_ready", timeout_ms=15_000), broker.lock("key")):
+            error = await call.failure()
+            assert (error.kind, "upgrade the cluster to 1.10" in error.message) == ("unsupported", True), (
+                error
+            )
+        assert not any(session.received for session in server.sessions)
+
+
+@scenario("client-library")
+async def only_the_trimmed_token_is_sent(ctx: Context) -> None:
+    trimmed, exact = await ctx.server(tokens=("secret",)), await ctx.server(tokens=("secret ",))
+    await ctx.ready_broker(trimmed, token="\ufeff secret\r\n")
+    assert await (await ctx.broker(exact, token="secret ")).lock("key").kind() == "auth"
+
+
 @contextlib.asynccontextmanager
 async def frozen_before_the_first_line(
     server: Server, driver: Driver, seconds: float, *, cut: bool = True
