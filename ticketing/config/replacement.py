@@ -214,7 +214,7 @@ def _write_configuration(draft: Path, root: Path, source: LoadedNode, nodes: Nod
         from ticketing.config.issuing import make_node_certificate
 
         ca, hosts = signing_ca(root), certificate_hosts(nodes.nodes[nodes.names.index(name)])
-        # A replacement's certificate also lists the old host, by which older versions know it until it joins.
+        # A replacement keeps the names in the old certificate, which may include a balancer's.
         now = datetime.datetime.now(datetime.UTC)
         pair = (
             issue(source, ca, hosts) if name == source.name else make_node_certificate(ca, name, hosts, now)

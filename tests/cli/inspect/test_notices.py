@@ -76,6 +76,7 @@ def test_a_notice_changes_neither_the_exit_code_nor_the_piped_table(fake_admin, 
 
 def test_top_keeps_notices_out_of_its_tables_and_its_faults(fake_admin, run_cli, monkeypatch):
     monkeypatch.setattr("ticketing.tui.once.RATE_WINDOW_S", 0)
+    fake_admin.on("GET", "/v1/locks", {"locks": [], "next": None})
     fake_admin.statuses(*cluster())
     assert "notices" not in json.loads(run_cli("top", "--json")[1])["cluster"]
     fake_admin.statuses(*cluster(stuck()))
