@@ -95,12 +95,11 @@ var (
 	}{})
 	_ = map[Event]bool{{Kind: EventAsked, Key: "", Detail: "", Duration: time.Second}: true}
 
-	_ func(context.Context, *sql.Tx, fencing.Grant, ...fencing.Option) error                      = fencing.Advance
-	_ func(context.Context, fencing.PgxTx[int, *sql.Row], fencing.Grant, ...fencing.Option) error = fencing.AdvancePgx
-	_ func(...fencing.Option) (string, error)                                                     = fencing.Schema
-	_ func(string) fencing.Option                                                                 = fencing.Table
-	_ func(time.Duration) fencing.Option                                                          = fencing.IdleTimeout
-	_ error                                                                                       = &fencing.StaleTokenError{Key: "", Token: uint64(0), Mark: uint64(0)}
+	_ func(context.Context, *sql.Tx, fencing.Grant, ...fencing.Option) error = fencing.Advance
+	_ func(...fencing.Option) (string, error)                                = fencing.Schema
+	_ func(string) fencing.Option                                            = fencing.Table
+	_ func(time.Duration) fencing.Option                                     = fencing.IdleTimeout
+	_ error                                                                  = &fencing.StaleTokenError{Key: "", Token: uint64(0), Mark: uint64(0)}
 
 	// Programs implement this interface, so it must not grow.
 	_ fencing.Grant = interface {
@@ -121,8 +120,6 @@ var (
 	_ slog.LogValuer                       = Config{}
 
 	_ = []error{ErrUnavailable, &Error{Unavailable: true}}
-
-	_ func(context.Context, fencing.PgxTx[int, *sql.Row], fencing.Grant, ...fencing.Option) error = fencing.Advance
 
 	_ func(testing.TB) *ticketingtest.Node                  = ticketingtest.Start
 	_ func(testing.TB, string, uint64, ...Option) *Ticket   = ticketingtest.NewTicket

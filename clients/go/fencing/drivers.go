@@ -24,6 +24,9 @@ type (
 		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 		Commit() error
 	}
+	sqlExecutor interface {
+		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	}
 	pgxCommitter interface{ Commit(context.Context) error }
 	scanner      interface{ Scan(...any) error }
 )
@@ -114,6 +117,24 @@ func pgxRunner(ctx context.Context, tx reflect.Value) runner {
 		in := []reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(statement), reflect.ValueOf(args)}
 		return queryRow.CallSlice(in)[0].Interface().(scanner).Scan(results...)
 	}
+}
+
+// execute runs a script in a transaction that runnerFor accepts, and returns the number of its last statement's rows.
+func execute(ctx context.Context, tx any, script string) (int64, error) {
+	if tx, ok := unprepared(tx).(sqlExecutor); ok {
+		result, err := tx.ExecContext(ctx, script)
+		if err != nil {
+			return 0, err
+		}
+		return result.RowsAffected()
+	}
+	exec := reflect.ValueOf(tx).MethodByName("Exec")
+	if !exec.IsValid() {
+		return 0, fmt.Errorf("this %T has no method Exec or ExecContext; embed the driver's transaction in it", tx)
+	}
+	out := exec.Call([]reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(script)})
+	err, _ := out[1].Interface().(error)
+	return out[0].Interface().(interface{ RowsAffected() int64 }).RowsAffected(), err
 }
 
 // queriesRow reports whether a method takes a context, a statement and its arguments, and returns a row.
@@ -231,8 +252,7 @@ func alreadyEnded(err error) bool {
 	return errors.Is(err, sql.ErrTxDone) || err != nil && strings.HasSuffix(err.Error(), "tx is closed")
 }
 
-// endsOf returns the two ways to end a transaction, or nil for an unknown type. Both pgx and lib/pq report a commit that
-// PostgreSQL has turned into a rollback, because work ignored a failed statement.
+// endsOf returns the two ways to end a transaction, or nil for an unknown type.
 func endsOf[Tx any](ctx context.Context, given Tx) (commit, rollback func() error) {
 	switch tx := any(given).(type) {
 	case driver.Tx:

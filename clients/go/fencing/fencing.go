@@ -17,7 +17,8 @@ import (
 // DefaultTable is the name of the marks table without the [Table] option.
 const DefaultTable = "ticketing_marks"
 
-// A Grant is the part of a *ticketing.Ticket that fencing reads.
+// A Grant is the part of a *ticketing.Ticket that fencing reads. If it also has a Lease method, that gives the default
+// of [IdleTimeout]. Otherwise its lease counts as 30 s.
 type Grant interface {
 	Keys() []string
 	Token() uint64
@@ -44,15 +45,14 @@ func (e *StaleTokenError) HTTPStatus() int { return 503 }
 type Option func(*options)
 
 type options struct {
-	table       string
-	idleTimeout *time.Duration
-	mysql       bool
-	inBlock     bool
+	table string
+	// idle is nil unless the caller has chosen, and points to noLimit after NoIdleTimeout.
+	idle  *time.Duration
+	mysql bool
+	// inBlock says that the transaction is new and has one ticket. On MySQL it then has no snapshot. On PostgreSQL it can
+	// take an advisory lock for every key, whereas the thousands of keys of a caller's own could fill the lock table.
+	inBlock bool
 }
-
-// inBlock says that the transaction is new and has one ticket. On MySQL it then has no snapshot. On PostgreSQL it can
-// take an advisory lock for every key, whereas the thousands of keys of a caller's own could fill the lock table.
-func inBlock(o *options) { o.inBlock = true }
 
 // MySQL says that the database is MySQL or MariaDB, and not PostgreSQL. It is needed where the package cannot see the
 // driver: in [Schema], for a *sql.Tx in [Advance], and for a wrapper around go-sql-driver/mysql or its *sql.DB.
@@ -63,10 +63,26 @@ func MySQL() Option { return func(o *options) { o.mysql = true } }
 func Table(name string) Option { return func(o *options) { o.table = name } }
 
 // IdleTimeout makes the database close the connection if the transaction sends nothing for d, which may be up to
-// 24 h. Without it, a holder that freezes blocks later holders for as long as its connection lives.
+// 24 h. This frees the key of a frozen holder. The default is the lease, or the server's own limit if that is shorter.
 //
-// MySQL and MariaDB round d up to whole seconds, and accept it only in [Transaction].
-func IdleTimeout(d time.Duration) Option { return func(o *options) { o.idleTimeout = &d } }
+// MySQL and MariaDB round d up to whole seconds. There, only [Transaction] sets a limit.
+func IdleTimeout(d time.Duration) Option { return func(o *options) { o.idle = &d } }
+
+// NoIdleTimeout leaves the server's own limit as it is. Without one, a holder that freezes blocks later holders for as
+// long as its connection lives.
+func NoIdleTimeout() Option { return func(o *options) { o.idle = &noLimit } }
+
+var noLimit time.Duration
+
+// idleLimit returns the limit for a grant's transaction, or 0. A limit that is not chosen yields to a stricter one.
+func (o options) idleLimit(grant Grant) (limit time.Duration, chosen bool) {
+	if o.idle != nil {
+		return *o.idle, true
+	} else if ticket, ok := grant.(interface{ Lease() time.Duration }); ok {
+		return ticket.Lease(), false
+	}
+	return 30 * time.Second, false
+}
 
 var tableName = regexp.MustCompile(`^[A-Za-z_]\w{0,62}(\.[A-Za-z_]\w{0,62})?$`)
 
@@ -78,8 +94,8 @@ func apply(given []Option) (options, error) {
 	if !tableName.MatchString(o.table) { // The name becomes part of the SQL.
 		return o, fmt.Errorf("fencing: invalid table name %q; use an unquoted name or schema.name", o.table)
 	}
-	if d := o.idleTimeout; d != nil && (*d <= 0 || *d > 24*time.Hour) {
-		return o, fmt.Errorf("fencing: invalid idle timeout %v; it must be above 0 and at most 24 h", *d)
+	if d := o.idle; d != nil && d != &noLimit && (*d <= 0 || *d > 24*time.Hour) {
+		return o, fmt.Errorf("fencing: invalid idle timeout %v; it must be above 0 and at most 24 h, or use NoIdleTimeout", *d)
 	}
 	return o, nil
 }
@@ -105,42 +121,34 @@ func Schema(options ...Option) (string, error) {
 //
 // On [MySQL], it returns a [*StaleSnapshotError] if the transaction began reading before an earlier holder committed.
 func Advance[Tx any](ctx context.Context, tx Tx, grant Grant, options ...Option) error {
+	o, err := apply(options)
+	if err != nil {
+		return err
+	}
+	return advance(ctx, tx, grant, o)
+}
+
+func advance(ctx context.Context, tx any, grant Grant, o options) error {
 	run, err := runnerFor(ctx, tx)
 	if err != nil {
 		return err
 	}
-	switch o, err := apply(options); {
-	case err != nil:
-		return err
-	case o.mysql || usesMySQL(tx):
-		return advanceMySQL(ctx, tx, grant, o)
-	default:
-		return advancePostgreSQL(run, grant, o)
+	keys, token := markKeys(grant), grant.Token()
+	if len(keys) == 0 || token == 0 || token >= 1<<62 {
+		return fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", token, keys)
 	}
-}
-
-// PgxTx is the part of pgx.Tx that fencing uses. The type parameters keep this package independent of pgx, and
-// the compiler infers them. Commit keeps out pools and bare connections, where a mark would protect nothing.
-type PgxTx[Tag any, Row interface{ Scan(...any) error }] interface {
-	Exec(ctx context.Context, sql string, args ...any) (Tag, error)
-	QueryRow(ctx context.Context, sql string, args ...any) Row
-	Commit(ctx context.Context) error
-}
-
-// AdvancePgx is [Advance] for a pgx.Tx, whose type the compiler checks.
-func AdvancePgx[Tag any, Row interface{ Scan(...any) error }](ctx context.Context, tx PgxTx[Tag, Row], grant Grant, options ...Option) error {
-	return Advance(ctx, tx, grant, options...)
+	if o.mysql || usesMySQL(tx) {
+		return advanceMySQL(ctx, tx, mysqlMarks{nil, o.table, keys, token, grant.Shared()}, o)
+	}
+	marks := postgresMarks{run, o, idleSetting(o.idleLimit(grant)), keys, token, grant.Shared()}
+	if o.inBlock {
+		return marks.advanceAndGuard(ctx, tx)
+	}
+	return marks.advance()
 }
 
 func cannotLock(key string, err error) error {
 	return fmt.Errorf("fencing: cannot lock the mark of %q: %w", key, err)
-}
-
-func marksOf(grant Grant) (keys []string, token uint64, err error) {
-	if keys, token = markKeys(grant), grant.Token(); len(keys) == 0 || token == 0 || token >= 1<<62 {
-		err = fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", token, keys)
-	}
-	return keys, token, err
 }
 
 // markKeys returns a grant's marks in the order that every library uses, so that row locks cannot deadlock.

@@ -30,24 +30,23 @@ type mysqlMarks struct {
 	shared bool
 }
 
-func advanceMySQL(ctx context.Context, given any, grant Grant, o options) error {
-	keys, token, err := marksOf(grant)
-	if err != nil {
-		return err
-	}
-	for _, key := range keys {
+func advanceMySQL(ctx context.Context, given any, m mysqlMarks, o options) error {
+	for _, key := range m.keys {
 		if len(key) > mysqlKeyBytes { // The server might cut it short.
 			return fmt.Errorf("fencing: invalid grant with a key of %d bytes; pass a ticket", len(key))
 		}
 	}
-	tx, ok := unprepared(given).(sqlTx)
-	m := mysqlMarks{tx, o.table, keys, token, grant.Shared()}
+	var ok bool
+	m.tx, ok = unprepared(given).(sqlTx)
 	switch {
 	case !ok:
 		return fmt.Errorf("fencing: this %T is no transaction of MySQL; omit the option MySQL", given)
 	case o.inBlock: // The block has just begun the transaction, so no read has taken a snapshot.
-		return m.advance(ctx)
-	case o.idleTimeout != nil:
+		if err := m.advance(ctx); err != nil {
+			return err
+		}
+		return m.run(ctx, setSavepoint)
+	case o.idle != nil && *o.idle > 0:
 		return errors.New("fencing: Advance cannot apply IdleTimeout on MySQL or MariaDB, because the limit would stay on " +
 			"the connection; use Transaction, or omit the option and set wait_timeout in the DSN")
 	}

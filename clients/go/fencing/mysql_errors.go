@@ -21,9 +21,11 @@ func (e *StaleSnapshotError) HTTPStatus() int { return 503 }
 const (
 	codeRecordChanged = 1020
 	codeUnknownError  = 1105
+	codeDeadlock      = 1213
 	codeNotSupported  = 1235
 	codeNoSavepoint   = 1305
 	codeInTransaction = 1568
+	codeIdleTimeout   = 4031
 )
 
 // mysqlCode returns the number of a server's error from go-sql-driver/mysql, or 0.

@@ -59,8 +59,7 @@ func reserverFor[Tx any](db any) reserver {
 
 // inMySQLSession calls block with a connection on which nothing commits by itself. After a deadlock the server rolls
 // back, and would otherwise commit each later statement without the marks.
-func inMySQLSession(ctx context.Context, reserve reserver, o options, block func(handle any) error) error {
-	change, restore := mysqlSettings(o.idleTimeout)
+func inMySQLSession(ctx context.Context, reserve reserver, change, restore string, block func(handle any) error) error {
 	var result error
 	err := reserve(ctx, func(conn *sql.Conn, handle any) error {
 		if _, err := conn.ExecContext(ctx, change); err != nil {
@@ -93,39 +92,23 @@ func inMySQLSession(ctx context.Context, reserve reserver, o options, block func
 
 func discard(conn *sql.Conn) { _ = conn.Raw(func(any) error { return driver.ErrBadConn }) }
 
-func mysqlSettings(idle *time.Duration) (change, restore string) {
-	set := func(format, name string, value int64) {
-		change += fmt.Sprintf(format, fmt.Sprintf("@ticketing_%[1]s = @@%[1]s, @@%[1]s = %[2]d", name, value))
+func mysqlSettings(idle time.Duration, chosen bool) (change, restore string) {
+	set := func(format, name string, value time.Duration, exact bool) {
+		limit := fmt.Sprint(int64((value + time.Second - 1) / time.Second))
+		if !exact {
+			limit = fmt.Sprintf("CAST(LEAST(@@%s, %s) AS UNSIGNED)", name, limit)
+		}
+		change += fmt.Sprintf(format, fmt.Sprintf("@ticketing_%[1]s = @@%[1]s, @@%[1]s = %[2]s", name, limit))
 		restore += fmt.Sprintf(format, fmt.Sprintf("@@%[1]s = @ticketing_%[1]s", name))
 	}
-	if set("SET %s", "autocommit", 0); idle != nil {
-		set(", %s", "wait_timeout", int64((*idle+time.Second-1)/time.Second))
+	if set("SET %s", "autocommit", 0, true); idle > 0 {
+		set(", %s", "wait_timeout", idle, chosen)
 		// Only MariaDB runs this kind of comment. Its own limits replace wait_timeout, unless they are 0.
 		for _, kind := range []string{"", "write_", "readonly_"} {
-			set(" /*M! , %s */", "idle_"+kind+"transaction_timeout", 0)
+			set(" /*M! , %s */", "idle_"+kind+"transaction_timeout", idle, chosen)
 		}
 	}
 	return change, restore
-}
-
-// watchForRollback makes work fail if its transaction ends under it. The driver would report a commit of the rest.
-func watchForRollback[Tx, T any](work func(context.Context, Tx, T) error) func(context.Context, Tx, T) error {
-	return func(ctx context.Context, tx Tx, ticket T) error {
-		run := sqlRunner(ctx, unprepared(tx).(sqlTx))
-		if err := run("SAVEPOINT ticketing_block", nil); err != nil {
-			return cannotBegin(ctx, err)
-		}
-		if err := work(ctx, tx, ticket); err != nil || ctx.Err() != nil {
-			return err
-		}
-		err := run("RELEASE SAVEPOINT ticketing_block", nil)
-		if mysqlCode(err) == codeNoSavepoint {
-			return fmt.Errorf("fencing: the transaction ended before the function did: a deadlock rolled it back, or a "+
-				"statement such as CREATE TABLE committed the earlier writes; return each statement's error, and keep "+
-				"such statements out of the block: %w", err)
-		}
-		return err
-	}
 }
 
 // askMySQL reports whether a connection is in a transaction, which a second BEGIN would commit.

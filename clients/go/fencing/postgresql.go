@@ -18,85 +18,109 @@ import (
 const (
 	// Each key takes its advisory lock and then its row before the next key, as in every library and release. A
 	// serializable block must not look at the table, or it would conflict with the sales of other keys.
-	// The look-up locks the row, so that nobody prunes it meanwhile. The result is the first stale mark, if there is one.
+	// The look-up locks the row, so that nobody prunes it meanwhile.
 	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
 		` SELECT wanted.key, {token}::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
 		` WHEN {inBlock} AND current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
 		` WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)` +
 		` THEN true ELSE ` + awaitReaders + ` END` +
 		` ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token) RETURNING token, key)` +
-		` SELECT {columns} FROM ticketing_raised{idle} ORDER BY token = {token}::bigint, key COLLATE "C" LIMIT 1`
+		` SELECT token, key FROM ticketing_raised{idle}`
 
 	awaitReaders = `pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL`
 
 	// Only one reader inserts, because the others would wait for it. At stricter isolation levels every reader
 	// inserts, which is how it detects an old snapshot. The result is -1 if the statement's snapshot has no row.
-	joinReaders = `WITH ticketing_added AS (INSERT INTO {table} (key, token) SELECT $1::text, 0 WHERE CASE` +
+	joinReaders = `WITH ticketing_added AS (INSERT INTO {table} (key, token) SELECT {key}, 0 WHERE CASE` +
 		` WHEN current_setting('transaction_isolation') <> 'read committed' THEN true` +
 		` WHEN EXISTS ` + sharedMark + ` THEN false` +
-		` WHEN pg_advisory_xact_lock_shared(hashtextextended($1::text, 1)) IS NOT NULL` +
-		` THEN pg_try_advisory_xact_lock(hashtextextended($1::text, 2)) END ON CONFLICT (key) DO NOTHING RETURNING token)` +
-		` SELECT COALESCE(token, ` + sharedMark + `, -1) FROM (SELECT max(token) AS token FROM ticketing_added) AS added{idle}`
+		` WHEN pg_advisory_xact_lock_shared(hashtextextended({key}, 1)) IS NOT NULL` +
+		` THEN pg_try_advisory_xact_lock(hashtextextended({key}, 2)) END ON CONFLICT (key) DO NOTHING RETURNING token)` +
+		` SELECT token FROM (SELECT COALESCE(max(token), ` + sharedMark + `, -1) AS token FROM ticketing_added) AS found{idle}`
 
 	rereadMark = `SELECT COALESCE(` + sharedMark + `, 0)`
 
-	sharedMark = `(SELECT token FROM {table} WHERE key = $1::text FOR SHARE)`
+	sharedMark = `(SELECT token FROM {table} WHERE key = {key} FOR SHARE)`
 )
 
-// statement fills in the table and the idle timeout, which thus costs no round trip of its own.
-func (o options) statement(template string) string {
-	var idle string
-	if d := o.idleTimeout; d != nil {
-		milliseconds := (*d + time.Millisecond - 1).Milliseconds()
-		idle = fmt.Sprintf(", set_config('idle_in_transaction_session_timeout', '%d', true)", milliseconds)
+// idleSetting returns the idle limit as a further item of FROM, so that it costs no round trip of its own.
+func idleSetting(limit time.Duration, chosen bool) string {
+	const name = "'idle_in_transaction_session_timeout'"
+	if limit == 0 {
+		return ""
 	}
-	return strings.NewReplacer("{table}", o.table, "{idle}", idle, "{inBlock}", fmt.Sprint(o.inBlock)).Replace(template)
+	value := fmt.Sprint((limit + time.Millisecond - 1).Milliseconds())
+	if !chosen {
+		value = "LEAST(" + value + ", NULLIF(1000 * extract(epoch FROM current_setting(" + name + ")::interval), 0))"
+	}
+	return ", set_config(" + name + ", " + value + "::bigint::text, true)"
 }
 
-func advancePostgreSQL(run runner, grant Grant, o options) error {
-	keys, token, err := marksOf(grant)
-	if err != nil {
-		return err
+// postgresMarks are the marks of one grant in one transaction.
+type postgresMarks struct {
+	run     runner
+	options options
+	idle    string
+	keys    []string
+	token   uint64
+	shared  bool
+}
+
+// statement fills in a template. The token and the keys are SQL expressions.
+func (m postgresMarks) statement(template, token string, keys ...string) string {
+	return strings.NewReplacer("{table}", m.options.table, "{idle}", m.idle, "{inBlock}", fmt.Sprint(m.options.inBlock),
+		"{token}", token, "{key}", keys[0], "{keys}", "("+strings.Join(keys, "), (")+")").Replace(template)
+}
+
+// advanceAndGuard sends the commit guard and the marks as one script, which has no parameters and returns only the
+// number of current marks. If that is too low, advance finds the reason.
+func (m postgresMarks) advanceAndGuard(ctx context.Context, tx any) error {
+	literals := make([]string, len(m.keys))
+	for i, key := range m.keys {
+		literals[i] = fmt.Sprintf("convert_from(decode('%x', 'hex'), 'UTF8')", key)
 	}
-	if !grant.Shared() {
-		return raise(run, o, keys, token)
+	template := raiseMarks
+	if m.shared {
+		template = joinReaders
 	}
-	for _, key := range keys {
-		if err := check(run, o, key, token); err != nil {
+	script := m.statement(declareGuard+"; "+template+" WHERE token BETWEEN 0 AND {token}", fmt.Sprint(m.token), literals...)
+	if current, err := execute(ctx, tx, script); err != nil {
+		return cannotLock(strings.Join(m.keys, " "), withDatabases(err))
+	} else if current != int64(len(m.keys)) {
+		return m.advance()
+	}
+	return nil
+}
+
+func (m postgresMarks) advance() error {
+	if !m.shared {
+		return m.raise()
+	}
+	for _, key := range m.keys {
+		var mark int64
+		err := m.run(m.statement(joinReaders, "", "$1::text"), []any{key}, &mark)
+		if err == nil && mark < 0 {
+			// The key's first writer may have committed while this reader waited. Only a new statement can see that.
+			err = m.run(m.statement(rereadMark, "", "$1::text"), []any{key}, &mark)
+		}
+		if err := verdict(key, m.token, mark, err); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func raise(run runner, o options, keys []string, token uint64) error {
-	var args []any
-	rows := make([]string, len(keys))
-	for i, key := range keys {
+func (m postgresMarks) raise() error {
+	const staleFirst = ` ORDER BY token = {token}::bigint, key COLLATE "C" LIMIT 1`
+	args, parameters := []any{int64(m.token)}, make([]string, len(m.keys))
+	for i, key := range m.keys {
 		args = append(args, key)
-		rows[i] = fmt.Sprintf("($%d::text)", len(args))
+		parameters[i] = fmt.Sprintf("$%d::text", len(args))
 	}
 	var mark int64
-	key := strings.Join(keys, " ") // A statement that fails does not say at which key.
-	// Programs' SQL mocks expect a key and then the token, and answer with one column.
-	args = append(args, int64(token))
-	columns, results := "token", []any{&mark}
-	if len(keys) > 1 {
-		columns, results = "token, key", append(results, &key)
-	}
-	fill := strings.NewReplacer("{keys}", strings.Join(rows, ", "), "{token}", fmt.Sprint("$", len(args)), "{columns}", columns)
-	err := run(fill.Replace(o.statement(raiseMarks)), args, results...)
-	return verdict(key, token, mark, err)
-}
-
-func check(run runner, o options, key string, token uint64) error {
-	var mark int64
-	err := run(o.statement(joinReaders), []any{key}, &mark)
-	if err == nil && mark < 0 {
-		// The key's first writer may have committed while this reader waited. Only a new statement can see that.
-		err = run(o.statement(rereadMark), []any{key}, &mark)
-	}
-	return verdict(key, token, mark, err)
+	key := strings.Join(m.keys, " ") // A statement that fails does not say at which key.
+	err := m.run(m.statement(raiseMarks+staleFirst, "$1", parameters...), args, &mark, &key)
+	return verdict(key, m.token, mark, err)
 }
 
 func verdict(key string, token uint64, mark int64, err error) error {
@@ -113,10 +137,19 @@ func verdict(key string, token uint64, mark int64, err error) error {
 // A driver that this package does not know may wrap one for PostgreSQL, so only a statement can show the mistake.
 func withDatabases(err error) error {
 	neutral := []error{context.Canceled, driver.ErrBadConn, sql.ErrTxDone, sql.ErrConnDone, io.EOF, io.ErrUnexpectedEOF}
-	if err == nil || errors.As(err, new(interface{ SQLState() string })) || errors.As(err, new(net.Error)) ||
+	if err == nil || sqlState(err) != "" || errors.As(err, new(net.Error)) ||
 		slices.ContainsFunc(neutral, func(other error) bool { return errors.Is(err, other) }) {
 		return err
 	}
 	return fmt.Errorf("%w; the statement was for PostgreSQL: pass the option fencing.MySQL() for MySQL or MariaDB, "+
 		"which are the only other supported databases", err)
+}
+
+// sqlState returns the code of an error from PostgreSQL, or "".
+func sqlState(err error) string {
+	var server interface{ SQLState() string }
+	if errors.As(err, &server) {
+		return server.SQLState()
+	}
+	return ""
 }

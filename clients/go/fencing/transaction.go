@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"time"
 )
 
 // A Ticket is the part of a *ticketing.Ticket that [Transaction] uses. The compiler infers the type parameters in this
@@ -50,9 +51,10 @@ func LockAll[T, LockOption any](broker Broker[T, LockOption], keys []string, opt
 //	func(context.Context) (Tx, error)  Tx, which is one of these or embeds one
 //
 // Use the function to choose an isolation level, and pass its context to the driver. Transaction refuses a db that is
-// already in a transaction, because that commit would come after the release. Work must not commit or roll back.
+// already in a transaction, because that commit would come after the release.
 //
-// On [MySQL], db cannot be a function. The call also fails if work goes on after a deadlock, which rolls back.
+// The call fails if work ends the transaction, and the error says what is stored. PostgreSQL refuses such a commit.
+// On [MySQL], a deadlock also ends the transaction, and db cannot be a function.
 func Transaction[Tx any, T Ticket[T]](
 	ctx context.Context, lock Locker[T], db any, work func(context.Context, Tx, T) error, options ...Option,
 ) error {
@@ -60,9 +62,7 @@ func Transaction[Tx any, T Ticket[T]](
 	if err != nil {
 		return err
 	}
-	if o.mysql = o.mysql || usesMySQL(db); o.mysql {
-		options, work = append([]Option{MySQL()}, options...), watchForRollback(work)
-	}
+	o.mysql, o.inBlock = o.mysql || usesMySQL(db), true
 	if err := checkDatabase[Tx](ctx, db, o); err != nil {
 		return err
 	}
@@ -73,12 +73,17 @@ func Transaction[Tx any, T Ticket[T]](
 	// The result of Do would include that of the release, whose failure the broker logs.
 	_ = ticket.Do(ctx, func(ctx context.Context, ticket T) error {
 		defer ticket.ReleaseNoWait()
-		block := func(handle any) error { return transact(ctx, ticket, handle, work, options) }
+		var committing bool
+		block := func(handle any) error { return transact(ctx, ticket, handle, work, o, &committing) }
 		if err = stillIdle[Tx](ctx, db, o); err != nil {
-			err = withLoss(cannotBegin(ctx, err), ticket)
+			err = cannotBegin(ctx, err)
 		} else if !o.mysql {
 			err = block(db)
-		} else if err = inMySQLSession(ctx, reserverFor[Tx](db), o, block); err != nil {
+		} else {
+			change, restore := mysqlSettings(o.idleLimit(ticket))
+			err = inMySQLSession(ctx, reserverFor[Tx](db), change, restore, block)
+		}
+		if err != nil && !committing { // A lost lease promises a rollback, but a failed commit may be stored.
 			err = withLoss(err, ticket)
 		}
 		return nil
@@ -123,7 +128,7 @@ func cannotBegin(ctx context.Context, err error) error {
 }
 
 func transact[Tx any, T Ticket[T]](
-	ctx context.Context, ticket T, db any, work func(context.Context, Tx, T) error, options []Option,
+	ctx context.Context, ticket T, db any, work func(context.Context, Tx, T) error, o options, committing *bool,
 ) error {
 	begin, _ := beginnerFor[Tx](db)
 	// ctx may end the wait for a connection, but nothing later. database/sql would roll back in a goroutine of its
@@ -133,7 +138,7 @@ func transact[Tx any, T Ticket[T]](
 	keep := context.AfterFunc(ctx, cancel)
 	tx, err := begin(lasting)
 	if keep(); err != nil {
-		return withLoss(cannotBegin(ctx, err), ticket)
+		return cannotBegin(ctx, err)
 	}
 	commit, rollback := endsOf(lasting, tx)
 	if commit == nil {
@@ -142,33 +147,27 @@ func transact[Tx any, T Ticket[T]](
 	defer rollback() // After a commit this does nothing. If it fails, the first error matters more.
 
 	tx = withContext(ctx, tx)
-	if err = Advance(ctx, tx, ticket, append([]Option{inBlock}, options...)...); err != nil {
-		return withLoss(withCancellation(ctx, err), ticket)
+	began := time.Now()
+	if err = advance(ctx, tx, ticket, o); err != nil {
+		return withCancellation(ctx, err)
 	}
-	if err = work(ctx, tx, ticket); err != nil {
-		return withLoss(err, ticket) // Callers may compare this error and that of the commit with ==.
+	err = work(ctx, tx, ticket)
+	problem := checkGuard(lasting, tx, o.mysql)
+	if err = explain(err, problem, o.mysql); err == nil && ctx.Err() != nil {
+		return fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", ctx.Err())
+	} else if err == nil {
+		*committing = true
+		err = commit()
+		problem = err
 	}
-	if err = ctx.Err(); err != nil {
-		if alreadyEnded(rollback()) {
-			return withLoss(endedByWork(err), ticket)
-		}
-		err = fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", err)
-		return withLoss(err, ticket)
-	}
-	return commit()
-}
-
-// Work gets the driver's own transaction, so nothing can refuse its Commit. The driver refuses all later statements.
-func endedByWork(err error) error {
-	return fmt.Errorf("fencing: the function ended the transaction itself, and if it called Commit, its writes are "+
-		"stored; leave Commit and Rollback to fencing.Transaction: %w", err)
+	limit, _ := o.idleLimit(ticket)
+	return withIdleNote(err, problem, limit, time.Since(began))
 }
 
 // withCancellation adds the end of ctx to the errors that lib/pq reports in its place.
 func withCancellation(ctx context.Context, err error) error {
 	const queryCanceled = "57014"
-	var server interface{ SQLState() string }
-	stopped := errors.Is(err, driver.ErrBadConn) || errors.As(err, &server) && server.SQLState() == queryCanceled
+	stopped := errors.Is(err, driver.ErrBadConn) || sqlState(err) == queryCanceled
 	if stopped && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
 		return errors.Join(err, ctx.Err())
 	}

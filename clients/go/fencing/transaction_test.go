@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 
@@ -19,9 +18,17 @@ import (
 type fakeTx struct{ ending string }
 
 func (tx *fakeTx) QueryRow(context.Context, string, ...any) *fakeTx { return tx }
-func (tx *fakeTx) Scan(...any) error                                { return nil }
-func (tx *fakeTx) Commit(context.Context) error                     { return tx.end("commit") }
-func (tx *fakeTx) Rollback(context.Context) error                   { return tx.end("rollback") }
+func (tx *fakeTx) Exec(context.Context, string, ...any) (*fakeTx, error) {
+	if tx.ending != "" {
+		return tx, sql.ErrTxDone
+	}
+	return tx, nil
+}
+
+func (tx *fakeTx) RowsAffected() int64            { return 1 }
+func (tx *fakeTx) Scan(...any) error              { return nil }
+func (tx *fakeTx) Commit(context.Context) error   { return tx.end("commit") }
+func (tx *fakeTx) Rollback(context.Context) error { return tx.end("rollback") }
 
 func (tx *fakeTx) end(how string) error {
 	if tx.ending != "" {
@@ -56,23 +63,13 @@ func TestATestsTicketCommitsUnlessItIsLost(t *testing.T) {
 	}
 }
 
-func TestACommitByWorkIsNotReportedAsARollback(t *testing.T) {
-	_, err := sell(t, func(ctx context.Context, tx *fakeTx, ticket *ticketing.Ticket) error {
-		ticketingtest.Lose(t, ticket)
-		return tx.Commit(ctx)
-	})
-	if err == nil || !strings.Contains(err.Error(), "its writes are stored") {
-		t.Errorf("got %v", err)
-	}
-}
-
-func TestErrorsAfterAnEarlyEndCanBeCompared(t *testing.T) {
+func TestAnEarlyRollbackFailsAndKeepsTheFunctionsError(t *testing.T) {
 	for _, own := range []error{nil, sql.ErrTxDone, errors.New("sold out")} {
 		_, err := sell(t, func(ctx context.Context, tx *fakeTx, _ *ticketing.Ticket) error {
 			tx.Rollback(ctx)
 			return own
 		})
-		if err != cmp.Or(own, sql.ErrTxDone) {
+		if !errors.Is(err, cmp.Or(own, sql.ErrTxDone)) || own != nil && err != own {
 			t.Errorf("work returned %v: got %v", own, err)
 		}
 	}
@@ -105,30 +102,5 @@ func TestAPlaceholderDatabaseServesATestOfARefusal(t *testing.T) {
 	err := fencing.Transaction[*sql.Tx, *ticketing.Ticket](t.Context(), refuse, new(sql.DB), nil)
 	if !errors.Is(err, ticketing.ErrTimeout) {
 		t.Errorf("got %v", err)
-	}
-}
-
-// A mockTx records what an SQL mock would check.
-type mockTx struct {
-	fakeTx
-	args    []any
-	columns int
-}
-
-func (tx *mockTx) QueryRow(_ context.Context, _ string, args ...any) *mockTx {
-	tx.args = args
-	return tx
-}
-
-func (tx *mockTx) Scan(results ...any) error {
-	tx.columns = len(results)
-	return nil
-}
-
-func TestAMockOfOneMarkGetsTheKeyAndTokenAndReturnsOneColumn(t *testing.T) {
-	tx := new(mockTx)
-	err := fencing.Advance(t.Context(), tx, ticketingtest.NewTicket(t, "seat", 7))
-	if err != nil || !slices.Equal(tx.args, []any{"seat", int64(7)}) || tx.columns != 1 {
-		t.Errorf("got %+v, %v", tx, err)
 	}
 }

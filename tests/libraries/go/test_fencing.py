@@ -105,6 +105,13 @@ def test_an_own_transaction_spends_no_advisory_lock_on_a_written_key(serializabl
     assert not db.execute("SELECT pid FROM pg_locks WHERE locktype = 'advisory'").fetchall()
 
 
+def test_an_own_transaction_has_an_idle_limit_unless_it_declines(go):
+    go("describe", keys=["seat"], token="7")
+    for options, limit in (({}, "30s"), ({"idle_ms": 0}, "0"), ({"idle_ms": 61_000}, "61s")):
+        assert go("begin", **options) == "ok"
+        assert [go("read", sql="SHOW idle_in_transaction_session_timeout"), go("commit")] == [limit, "ok"]
+
+
 def test_another_table_has_the_same_schema(go, db):
     assert go("schema", table="shop.marks") == marks_schema("postgresql", "shop.marks")
     db.execute("CREATE SCHEMA shop")
@@ -193,15 +200,14 @@ LACKS = {
 
 class TestContract(Contract):
     drivers = (
-        *(Driver(name, pooled=True, lacks=LACKS) for name in ("sql", "pgxpool", "gorm")),
-        Driver("sql-func", pooled=True, lacks=LACKS, in_ci="short"),
-        Driver("pgx", lacks=LACKS),
-        *(Driver(name, lacks=LACKS, in_ci="short") for name in ("sql-conn", "pgxpool-conn")),
-        # lib/pq prepares a statement with parameters in a trip of its own.
-        Driver("pq", pooled=True, added_trips=2, lacks=LACKS),
-        # This one sets binary_parameters, which saves that trip. But lib/pq hides whether a connection is in a
-        # transaction, so the block asks before and after the wait.
-        Driver("pq-conn", added_trips=3, lacks=LACKS, in_ci="short"),
+        # The marks and the commit guard share one round trip, and closing the guard takes another.
+        *(Driver(name, pooled=True, added_trips=2, lacks=LACKS) for name in ("sql", "pgxpool", "gorm", "pq")),
+        Driver("sql-func", pooled=True, added_trips=2, lacks=LACKS, in_ci="short"),
+        Driver("gorm-prepared", pooled=True, added_trips=2, lacks=LACKS, in_ci="short"),
+        Driver("pgx", added_trips=2, lacks=LACKS),
+        *(Driver(name, added_trips=2, lacks=LACKS, in_ci="short") for name in ("sql-conn", "pgxpool-conn")),
+        # lib/pq hides whether a connection is in a transaction, so the block asks before and after the wait.
+        Driver("pq-conn", added_trips=4, lacks=LACKS, in_ci="short"),
         *(
             Driver(name, database, pooled=name != "sql-conn", added_trips=trips, lacks=LACKS, in_ci=in_ci)
             for name, database, trips, in_ci in (

@@ -11,8 +11,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"ticketing/fencing"
 )
 
@@ -24,7 +22,8 @@ type command struct {
 	Keys                []string
 	Limit               int
 	Shared, MySQL       bool
-	IdleMS              int    `json:"idle_ms"`
+	IdleMS              *int   `json:"idle_ms"`
+	LeaseMS             int    `json:"lease_ms"`
 	Token               uint64 `json:",string"`
 	Slot                *int
 }
@@ -33,8 +32,10 @@ func (c command) options() (options []fencing.Option) {
 	if c.Table != "" {
 		options = append(options, fencing.Table(c.Table))
 	}
-	if c.IdleMS != 0 {
-		options = append(options, fencing.IdleTimeout(time.Duration(c.IdleMS)*time.Millisecond))
+	if c.IdleMS != nil && *c.IdleMS == 0 {
+		options = append(options, fencing.NoIdleTimeout())
+	} else if c.IdleMS != nil {
+		options = append(options, fencing.IdleTimeout(time.Duration(*c.IdleMS)*time.Millisecond))
 	}
 	if c.MySQL {
 		options = append(options, fencing.MySQL())
@@ -64,9 +65,6 @@ func must[T any](value T, err error) T {
 }
 
 var ctx = context.Background()
-
-// Programs for 1.0.0 call this with a pgx.Tx, and rely on the compiler to infer the type arguments.
-var _ = func(tx pgx.Tx) error { return fencing.AdvancePgx(ctx, tx, nil) }
 
 func main() {
 	if len(os.Args) == 1 {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -112,7 +113,8 @@ func (s *sale) run(broker *ticketing.Broker, block block, handle any, c command)
 			report("ended", event{}, fmt.Errorf("panic: %v", problem))
 		}
 	}()
-	terms := []ticketing.Option{ticketing.Lease(250 * time.Second), ticketing.MaxWait(time.Minute)}
+	lease := time.Duration(cmp.Or(c.LeaseMS, 250_000)) * time.Millisecond
+	terms := []ticketing.Option{ticketing.Lease(lease), ticketing.MaxWait(time.Minute)}
 	if c.Shared {
 		terms = append(terms, ticketing.Shared())
 	} else if c.Limit > 0 {
