@@ -132,6 +132,11 @@ export class Ticket {
     return this.#loss !== undefined;
   }
 
+  /** The length of the lease, which each automatic extension restarts. */
+  get leaseMs(): number {
+    return this.#terms.leaseS * 1000;
+  }
+
   /** How long the lease certainly lasts. 0 unless the ticket is `held`. */
   get remainingMs(): number {
     return this.held ? Math.max(0, this.#end - now()) : 0;

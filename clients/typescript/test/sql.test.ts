@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { changesRows, endingOf, mysqlEndingOf } from "../src/core/sql.js";
+import { endingOf, mysqlEndingOf } from "../src/core/sql.js";
 
 const FUNCTION = "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END";
 const CASES = {
@@ -14,8 +14,9 @@ const CASES = {
     "SELECT $1, a$b$; COMMIT",
     "SELECT date'\\'; COMMIT",
     `${FUNCTION}; END`,
+    "ROLLBACK; DELETE FROM a",
   ],
-  rollback: ["ROLLBACK", "abort work", "SELECT 1; rollback and chain"],
+  rollback: ["ROLLBACK; ", "abort work", "SELECT 1; rollback and chain"],
   none: [
     "",
     "ROLLBACK TO a",
@@ -33,25 +34,6 @@ test("the statements that end a transaction are found", () => {
   for (const [ending, texts] of Object.entries(CASES)) {
     for (const sql of texts) assert.equal(endingOf(sql) ?? "none", ending, sql);
   }
-});
-
-test("only the statements that change rows count as writes", () => {
-  const writes = [
-    "INSERT INTO a VALUES (1)",
-    '/* why */ update "a" set "b" = 1',
-    "SELECT 1; DELETE FROM a",
-    "MERGE INTO a USING b ON true WHEN MATCHED THEN DELETE",
-    "WITH sold AS (UPDATE a SET b = 1 RETURNING b) TABLE sold",
-    "WITH free AS (SELECT key FROM a ORDER BY key) UPDATE a SET b = 1",
-  ];
-  const reads = [
-    "",
-    "SHOW timezone",
-    "SELECT '; DELETE FROM a' FROM a FOR UPDATE",
-    "WITH b AS (SELECT last_update, updated FROM a FOR UPDATE) TABLE b",
-    "WITH b AS (TABLE a FOR NO KEY UPDATE) TABLE b",
-  ];
-  assert.deepEqual([...writes, ...reads].filter(changesRows), writes);
 });
 
 test("quoted text neither ends a transaction nor hides the end", () => {

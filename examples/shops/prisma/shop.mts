@@ -24,7 +24,7 @@ async function buy(customer: Customer, id: number): Promise<[number, object]> {
   if (!listed) return [404, { error: "no such seat" }];
   if (listed.ownerId !== null) return [409, { error: "the seat is sold" }];
 
-  const options = { leaseMs: 5000, waitMs: 30_000, idleTimeoutMs: 5000 };
+  const options = { leaseMs: 5000, waitMs: 30_000 };
   return fencedTransaction(broker, `seat:${id}`, database, options, async ({ tx }) => {
     // Read again, because an earlier holder may have bought the seat during the wait.
     const seat = await tx.seat.findUniqueOrThrow({ where: { id } });
@@ -44,7 +44,7 @@ async function answer(request: IncomingMessage): Promise<[number, object]> {
     return seat ? await buy(customer, Number(seat)) : [404, { error: "no such page" }];
   } catch (error) {
     console.error(String(error));
-    // A holder that wakes after `idleTimeoutMs` gets an error of Prisma or pg, and those share no class.
+    // A holder that wakes after its lease gets an error of Prisma or pg, and those share no class.
     const status = error instanceof TicketError ? error.httpStatus : 503;
     return [status, { error: "the request failed; check your orders, and try again" }];
   }

@@ -32,6 +32,7 @@ from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.needs import missing
 from tests.support.new_user import PROJECT, code_blocks
 from tests.support.packages import run, run_on_a_cluster
+from tests.support.releases import LAST_RELEASE
 from tests.support.sampling import sample
 from tests.support.waiting import until_sync
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
@@ -59,7 +60,6 @@ TSC = (
 )
 INSTALLED = LIBRARY / "test/installed"
 MARKS = json.loads((PROJECT / "tests/conformance/vectors/marks.json").read_text())
-LAST_RELEASE = "0817268"
 
 FENCING_PEER = """
 import { createInterface } from "node:readline";
@@ -309,7 +309,7 @@ def test_the_guides_tests_pass(project, node, runner):
 
 @pytest.fixture(scope="module")
 def last_release(project):
-    """The library's source at release 1.1.0, inside the project."""
+    """The library's source at the last release, inside the project."""
     command = [
         "git",
         "-c",
@@ -520,15 +520,15 @@ class TestContract(Contract):
         Driver("knex", pooled=True, lacks=NO_HOOKS, in_ci="short"),
         Driver("drizzle", pooled=True, lacks=NO_HOOKS, in_ci="short"),
         Driver("typeorm", pooled=True, lacks=ONE_INTERRUPT),
-        Driver("prisma", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK),
-        Driver("sequelize", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK, in_ci="short"),
-        Driver("kysely", pooled=True, added_trips=2, lacks=BEHIND_A_HOOK, in_ci="short"),
+        Driver("prisma", pooled=True, added_trips=3, lacks=BEHIND_A_HOOK),
+        Driver("sequelize", pooled=True, added_trips=3, lacks=BEHIND_A_HOOK, in_ci="short"),
+        Driver("kysely", pooled=True, added_trips=3, lacks=BEHIND_A_HOOK, in_ci="short"),
         *(
             Driver(
                 name,
                 database,
                 pooled=name != "client",
-                added_trips=5 if name == "client" else 3,
+                added_trips=6 if name == "client" else 4,
                 lacks=ON_MYSQL | (ONE_INTERRUPT if name == "typeorm" else NO_HOOKS),
                 in_ci="short" if database == "mysql" or name == "pool" else "none",
             )

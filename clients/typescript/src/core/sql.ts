@@ -1,4 +1,4 @@
-/** Finds the statements that end a transaction, and those that change rows. */
+/** Finds the statements that end a transaction. */
 
 export type Ending = "commit" | "rollback";
 
@@ -18,17 +18,11 @@ export function endingOf(sql: string): Ending | undefined {
     if (inFunction) inFunction = words !== "end";
     else if (COMMIT.test(words)) return "commit";
     else if (ROLLBACK.test(words)) ending = "rollback";
+    // The server commits what follows a rollback in a script.
+    else if (ending && words) return "commit";
     else inFunction = /^create .* begin atomic(?! end$)/.test(words);
   }
   return ending;
-}
-
-const WRITE =
-  /(?:^|; )(?:with [^;]*\b)?(?:insert into|delete from|merge into|(?<!\bfor |\bfor no key )update)\b/;
-
-/** Returns whether PostgreSQL statements include an INSERT, UPDATE, DELETE or MERGE. It cannot see into functions. */
-export function changesRows(sql: string): boolean {
-  return WRITE.test(wordsOf(sql));
 }
 
 /** Returns the words and semicolons outside comments and quotes, in lower case and separated by spaces. */

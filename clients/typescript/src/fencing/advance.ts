@@ -11,6 +11,7 @@ import {
   prepareFence,
   reader,
   requireTransaction,
+  runner,
 } from "./marks.js";
 import { MySqlMarks } from "./mysql-marks.js";
 import { sender } from "./mysql2.js";
@@ -33,7 +34,7 @@ export async function advanceMarks(
 ): Promise<void> {
   const checked = checkFenceOptions(options);
   if (isMySql(database)) {
-    if (checked.idleTimeoutMs !== undefined) {
+    if (Number.isFinite(checked.idleTimeoutMs)) {
       const expected = "no value on MySQL and MariaDB, where the limit would outlast the transaction";
       const remedy = "use fencedTransaction, or set wait_timeout on the connection";
       throw new InvalidInputError("idleTimeoutMs", String(checked.idleTimeoutMs), expected, remedy);
@@ -43,7 +44,7 @@ export async function advanceMarks(
     return new MySqlMarks(sender(connection), checked.table, ticket).advanceAfterReads();
   }
   const fence = prepareFence(ticket, checked);
-  const read = reader(database);
+  const read = reader(runner(database));
   await requireTransaction(read);
   await fence(read);
 }

@@ -5,17 +5,21 @@ import { checkFunction, checkOptions, invalid } from "../core/checks.js";
 import { LOCK_OPTIONS, SEMAPHORE_OPTIONS } from "../demand.js";
 import type { LockOptions, SemaphoreOptions } from "../options.js";
 import { keepProcessAlive, letProcessExit } from "../runtime/alarms.js";
+import { now } from "../runtime/clock.js";
 import type { Ticket } from "../ticket.js";
+import { CursorGuard } from "./cursor-guard.js";
 import { type Body, claim, type Driver, requireIdle, type Transact, transactor } from "./drivers.js";
-import { endedByWork, type Holder } from "./guard.js";
+import type { Holder, Watch } from "./guard.js";
 import {
   type CheckedOptions,
   checkFenceOptions,
+  codesOf,
   type FenceOptions,
+  idleLimit,
   prepareFence,
   type QueryFunction,
-  type Read,
-  transactionId,
+  type Run,
+  reader,
   unsupportedDatabase,
 } from "./marks.js";
 import { MySqlGuard } from "./mysql-guard.js";
@@ -55,6 +59,11 @@ export type TransactionOptions = (LockOptions | SemaphoreOptions) & FenceOptions
 
 type TransactionWork<Source, T> = (transaction: TransactionOf<Source>, ticket: Ticket) => T | PromiseLike<T>;
 
+const IDLE_TIMEOUT = "25P03";
+const IDLE_NOTE =
+  "; the database ends a fenced transaction that sends nothing for its idle limit, which is the lease by default; " +
+  "if the work needs longer pauses, pass idleTimeoutMs";
+
 const OPTIONS = [...new Set([...LOCK_OPTIONS, ...SEMAPHORE_OPTIONS]), "table", "idleTimeoutMs"];
 
 /**
@@ -62,11 +71,10 @@ const OPTIONS = [...new Set([...LOCK_OPTIONS, ...SEMAPHORE_OPTIONS]), "table", "
  *
  * It resolves to the result of `work` if the database committed, and otherwise rejects. Only a connection that breaks
  * during the commit leaves the outcome unknown; the error is then the driver's. It never repeats `work`, and does not
- * wait for the reply to the release. `work` must not commit or roll back itself. With `pg` and `mysql2`, the call refuses
- * such a commit, and every statement after such a rollback. Behind a `TransactionHook`, it can only report them.
+ * wait for the reply to the release.
  *
- * `work` must await all its statements, because a later write is neither fenced nor rolled back. `Promise.all` leaves
- * its other branches running when one fails.
+ * `work` must not commit or roll back itself. The call refuses such a commit where it can, and otherwise its error says
+ * what is stored. `work` must also await all its statements: once it has ended, a pool's connection refuses them.
  *
  * If `options.signal` aborts before the commit, the transaction rolls back when `work` ends. A single connection serves
  * one call at a time. It needs PostgreSQL 11 or later, MySQL or MariaDB.
@@ -105,6 +113,8 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
   const transact = transactor(driver);
   const free = await claim(driver);
   let ticket: Ticket | undefined;
+  let watch: Watch | undefined;
+  let idleFrom = Infinity; // The earliest time at which our limit can end the transaction.
   keepProcessAlive();
   try {
     const held = await ("limit" in lockOptions
@@ -121,18 +131,24 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
     return await commit(
       transact,
       { check, warn: (message) => held.warn(message) },
-      async ({ transaction, read, guard }) => {
+      async ({ transaction, run, loan, guard }) => {
         check();
-        const requireIntact = await (guard instanceof MySqlGuard
-          ? guard.fence(held, marks)
-          : fencePostgreSql(read, guard, held, marks));
+        idleFrom = now() + idleLimit(held, marks).ms;
+        const watching = await fence(run, guard, held, marks);
+        watch = watching;
         check();
-        const result = await work(transaction as TransactionOf<Source>, held);
-        await requireIntact();
+        const result = await (async () => work(transaction as TransactionOf<Source>, held))()
+          .finally(() => loan.end())
+          .catch(async (error) => Promise.reject(await watching.explain(error)));
+        await watching.requireIntact();
         check();
         return result;
       },
     );
+  } catch (error) {
+    // A driver often sees only a broken connection, because it writes before it reads the server's reason.
+    if (codesOf(error).includes(IDLE_TIMEOUT) || (watch?.broken && now() >= idleFrom)) addIdleNote(error);
+    throw error;
   } finally {
     // The broker logs a failed release, which changes nothing about the transaction.
     await ticket?.release({ confirm: false }).catch(() => {});
@@ -141,25 +157,30 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
   }
 }
 
-/**
- * Advances the marks. The returned function fails if the work has ended the transaction, or caught an SQL error, after
- * which a commit silently rolls back.
- */
-async function fencePostgreSql(
-  read: Read,
-  guard: PgGuard | undefined,
+/** Advances the marks, and returns what watches the transaction from then on. */
+async function fence(
+  run: Run,
+  guard: PgGuard | MySqlGuard | undefined,
   ticket: Ticket,
   marks: CheckedOptions,
-): Promise<() => Promise<void>> {
-  const fence = prepareFence(ticket, marks, { onlyTicket: true });
-  // A hook or a stub may pass on only the column `value`.
-  const id = (await fence(read)) ?? (await transactionId(read));
-  return async () => {
-    guard?.requireConnected();
-    if (guard?.intact || (await transactionId(read)) === id) return;
-    const [{ value }] = await read(`SELECT COALESCE(txid_status(${BigInt(id)}), '') AS value`);
-    throw endedByWork(value === "committed");
-  };
+): Promise<Watch> {
+  if (guard instanceof MySqlGuard) return guard.fence(ticket, marks).then(() => guard);
+  const watch = guard ?? new CursorGuard(run, ticket.token);
+  if (watch instanceof CursorGuard) await watch.open();
+  await prepareFence(ticket, marks, { onlyTicket: true })(reader(run));
+  return watch;
+}
+
+/** The error keeps its class and code, which programs test. */
+function addIdleNote(error: unknown): void {
+  const { message, stack } = Object(error);
+  if (typeof message !== "string" || message.includes(IDLE_NOTE)) return;
+  Reflect.set(error as object, "message", message + IDLE_NOTE);
+  Reflect.set(
+    error as object,
+    "stack",
+    stack?.replace(message, () => message + IDLE_NOTE),
+  );
 }
 
 /** Runs `body` in a transaction. Its error precedes the driver's, because an ORM may replace or swallow it. */

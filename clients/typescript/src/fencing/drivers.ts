@@ -4,7 +4,8 @@ import { InvalidInputError, messageOf } from "../core/errors.js";
 import { ConnectionErrors } from "./connection.js";
 import { isMySql, mysqlConnectionOf } from "./dialect.js";
 import type { Guard, Holder } from "./guard.js";
-import { type Database, type Read, reader, requireTransaction, unsupportedDatabase } from "./marks.js";
+import { Loan } from "./loan.js";
+import { type Database, type Run, reader, runner, unsupportedDatabase } from "./marks.js";
 import { MySqlGuard } from "./mysql-guard.js";
 import { isMySql2, mysqlConnection, sender, showsIdle } from "./mysql2.js";
 import { isIdle, type PgClient } from "./pg.js";
@@ -13,7 +14,9 @@ import { PgGuard } from "./pg-guard.js";
 interface OpenTransaction {
   /** What the work writes with. */
   readonly transaction: unknown;
-  readonly read: Read;
+  readonly run: Run;
+  /** The block ends it when the work ends. */
+  readonly loan: Loan;
   readonly guard: PgGuard | MySqlGuard | undefined;
 }
 
@@ -82,8 +85,6 @@ const TRANSACTION_START = "SELECT transaction_timestamp()::text AS value";
 
 /** The single connections of running calls. Two calls on one of them would share a transaction. */
 const inUse = new WeakSet<object>();
-/** The hooks whose statements were seen to share a transaction. A mistake in a hook shows at its first call. */
-const verified = new WeakSet<object>();
 
 export function transactor(driver: Driver): Transact {
   const mysql = isMySql(driver);
@@ -109,11 +110,12 @@ async function inPgTransaction(driver: Required<Driver>, body: Body, holder: Hol
   const client = pooled ? await driver.connect() : (driver as unknown as PgClient);
   const errors = new ConnectionErrors(client);
   const guard = PgGuard.attach(client, { ...holder, exclusive: pooled });
-  const read = reader(client);
+  const loan = new Loan();
   try {
     // Pgpool-II does not see a BEGIN inside a script, so the marks cannot share this round trip.
     await client.query("BEGIN");
-    await body({ transaction: client, read, guard }).finally(() => guard?.endWork());
+    const transaction = pooled ? loan.connection(client) : client;
+    await body({ transaction, run: runner(client), loan, guard }).finally(() => guard?.endWork());
     await client.query("COMMIT");
   } catch (error) {
     await client.query("ROLLBACK").catch(errors.note);
@@ -132,7 +134,9 @@ async function inMySqlTransaction(driver: Driver, body: Body, holder: Holder): P
   try {
     await client.beginTransaction();
     guard = await guardMySql(client as Driver, holder);
-    await body({ transaction: client, read: reader(client), guard });
+    const loan = new Loan();
+    const transaction = driver.getConnection ? loan.connection(client) : client;
+    await body({ transaction, run: runner(client), loan, guard });
     await guard.endWork();
     await client.commit();
   } finally {
@@ -167,7 +171,7 @@ async function inOrmTransaction(
   let restore: (() => void) | undefined;
   try {
     await ormTransaction(orm, async (transaction) => {
-      const read = reader(transaction as Database, unsupportedDatabase);
+      const run = runner(transaction as Database, unsupportedDatabase);
       const client = mysql ? undefined : await connectionOf(transaction);
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
       if (typeof client?.on === "function") errors = new ConnectionErrors(client);
@@ -176,11 +180,9 @@ async function inOrmTransaction(
         : PgGuard.attach(client, { ...holder, exclusive: isExclusive(orm, transaction) });
       if (guard && transaction.isTransaction) guardKnex(transaction as KnexTransaction, guard);
       if (transaction.queryRunner) restore = guardTypeOrm(transaction.queryRunner, guard, holder);
-      if (!guard && !verified.has(orm)) {
-        await requireTransaction(read);
-        verified.add(orm);
-      }
-      return body({ transaction, read, guard }).finally(() => guard?.endWork());
+      const loan = new Loan();
+      const lent = lend(orm, transaction, loan, guard);
+      return body({ transaction: lent, run, loan, guard }).finally(() => guard?.endWork());
     });
     guard?.requireCommitted();
   } catch (error) {
@@ -190,6 +192,21 @@ async function inOrmTransaction(
     errors?.stop();
     restore?.();
   }
+}
+
+/** Knex and TypeORM refuse the statements of a finished transaction themselves. Drizzle and Kysely do not. */
+function lend(orm: Driver, transaction: Driver, loan: Loan, guard: Guard | undefined): unknown {
+  const { session } = transaction;
+  if (session?.client && orm.session && session.client !== orm.session.client) {
+    // Drizzle ends the transaction through this connection too, and follows a failed commit with a rollback.
+    session.client = loan.connection(session.client, (sql, send) => {
+      if (!/^(?:commit|rollback)$/.test(sql)) return undefined;
+      return guard?.detached ? Promise.resolve(Object.assign([{}], { rows: [] })) : send();
+    });
+  }
+  if (!Object.hasOwn(transaction, "tx")) return transaction;
+  const { tx, query } = transaction as { tx: unknown; query: unknown };
+  return { ...transaction, tx: loan.object(tx), query: loan.object(query) };
 }
 
 /** If a connection breaks during BEGIN, Drizzle lets its error end the process, and never gives it back to the pool. */
@@ -307,7 +324,7 @@ export async function requireIdle(driver: Driver): Promise<void> {
     if (!showsIdle(await sender(mysql)("DO 0"))) throw inTransaction();
     return;
   }
-  const read = reader(single as Database);
+  const read = reader(runner(single as Database));
   const [began] = await read(TRANSACTION_START);
   if (began.value === (await read(TRANSACTION_START))[0].value) throw inTransaction();
 }

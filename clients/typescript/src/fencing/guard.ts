@@ -4,8 +4,8 @@
  * connection's `query` method, so the guard replaces that method during the transaction, and keeps these invariants:
  *
  * - Only the block commits, and nothing runs between a rollback by the work and the end of the work.
- * - No INSERT, UPDATE, DELETE or MERGE queues behind the block's own ROLLBACK, where it would be stored without a mark.
- *   On `pg`, reads pass, because correct programs leave them running, and so do writes unless `Holder.exclusive` is set.
+ * - No statement queues behind the block's own COMMIT or ROLLBACK, where it would run without a mark. On `pg`, this
+ *   needs `Holder.exclusive`.
  * - The COMMIT succeeds if and only if the server is heard to have committed.
  * - When the driver hears the result of its COMMIT or ROLLBACK, the transaction has ended or the connection is closed.
  *   The ORMs give the connection back whatever the result is, and its next user would commit an open transaction.
@@ -24,11 +24,21 @@ export interface Holder {
   warn(message: string): void;
 }
 
+/** Tells the block whether its transaction has lasted. */
+export interface Watch {
+  /** Whether the connection seems to be broken. */
+  readonly broken: boolean;
+  /** Fails if the work has ended the transaction, or has caught an error after which a commit would roll back. */
+  requireIntact(): Promise<void>;
+  /** Returns what to throw for the work's error: that error, unless some writes may be stored. */
+  explain(error: unknown): Promise<unknown>;
+}
+
 type Phase = "working" | "aborting" | "afterWork" | "finishing" | "detached";
 
 /**
  * The next phase after each event. An event that is not listed changes nothing, and `detach` ends any phase.
- * The usual order is working, afterWork, finishing, detached. A successful COMMIT on `pg` skips finishing.
+ * The usual order is working, afterWork, finishing, detached.
  */
 const TRANSITIONS: Record<Phase, { endWork?: Phase; endTransaction?: Phase }> = {
   // The work is running. Its statements pass, but its COMMIT is refused.
@@ -45,20 +55,26 @@ const TRANSITIONS: Record<Phase, { endWork?: Phase; endTransaction?: Phase }> = 
 
 const EXPECTED = "a function that neither commits nor rolls back";
 
-export function endedByWork(committed: boolean): Error {
-  const remedy = committed
-    ? "its writes are committed, so remove its commit"
-    : "the transaction was rolled back; to undo only a part, use a savepoint";
-  return new InvalidInputError("work", "(it ended the transaction)", EXPECTED, remedy);
+const OUTCOMES = {
+  committed: "its writes are committed, so remove its commit",
+  "rolled back": "the transaction was rolled back; to undo only a part, use a savepoint",
+  unfenced:
+    "its earlier writes were rolled back, and any later ones are stored without fencing; " +
+    "return to commit, or throw to roll back",
+};
+
+export function endedByWork(outcome: keyof typeof OUTCOMES): Error {
+  return new InvalidInputError("work", "(it ended the transaction)", EXPECTED, OUTCOMES[outcome]);
 }
 
 export function outlivedBlock(): Error {
   const expected = "a function that awaits all its statements";
-  const remedy = "that statement was refused; use a loop or Promise.allSettled instead of Promise.all";
+  const remedy =
+    "that statement was refused; add the missing await, and use a loop or Promise.allSettled instead of Promise.all";
   return new InvalidInputError("work", "(it sent a statement after its end)", expected, remedy);
 }
 
-export abstract class Guard {
+export abstract class Guard implements Watch {
   /** Why the guard has failed the COMMIT. An ORM would wrap this error. */
   refusal: unknown;
 
@@ -77,10 +93,24 @@ export abstract class Guard {
     this.errors = new ConnectionErrors(connection);
   }
 
+  get broken(): boolean {
+    return this.errors.first !== undefined;
+  }
+
+  get detached(): boolean {
+    return this.isIn("detached");
+  }
+
+  abstract requireIntact(): Promise<void>;
+  abstract explain(error: unknown): Promise<unknown>;
   /** Rolls back if the driver has not, and restores the connection. */
   abstract finish(): Promise<void>;
   /** Waits for the statements that the work has left running. */
   protected abstract awaitStatements(): Promise<void>;
+
+  protected endedByWork(): Error {
+    return endedByWork(this.committed ? "committed" : "rolled back");
+  }
 
   protected isIn(...phases: Phase[]): boolean {
     return phases.includes(this.#phase);

@@ -3,9 +3,10 @@
 import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "../core/checks.js";
 import { InvalidInputError, quote } from "../core/errors.js";
 import { jsonFields, ownJson } from "../core/json.js";
+import { DEFAULT_MS } from "../demand.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
-const TRANSACTION_ID = "txid_current()::text";
+const IDLE_SETTING = "'idle_in_transaction_session_timeout'";
 const MYSQL_COLUMNS = "(`key` VARBINARY(255) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB";
 const COLUMNS = {
   postgresql: '(key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)',
@@ -18,10 +19,9 @@ const FOREIGN_CODES = ["ER_PARSE_ERROR", "1064", "SQLITE_ERROR", "ERR_SQLITE_ERR
 /** Numbers travel as text, because drivers convert a bigint differently. */
 interface Row {
   readonly value: string;
-  /** The transaction's id. */
-  readonly id?: string;
 }
 
+export type Run = (sql: string) => PromiseLike<unknown>;
 /** Runs a statement that returns at least one row. */
 export type Read = (sql: string) => Promise<readonly [Row, ...Row[]]>;
 type Rows = readonly unknown[] | { readonly rows: readonly unknown[] };
@@ -45,6 +45,8 @@ export interface Fenced {
   readonly token: bigint;
   readonly slot?: number | undefined;
   readonly shared?: boolean | undefined;
+  /** The default idle limit. Default: 30,000. */
+  readonly leaseMs?: number | undefined;
 }
 
 export interface MarksOptions {
@@ -60,8 +62,9 @@ export interface SchemaOptions extends MarksOptions {
 export interface FenceOptions extends MarksOptions {
   /**
    * Makes the database close the connection if this transaction sends nothing for so long: 1 to 86,400,000.
-   * Without it, a holder that freezes in its transaction blocks later holders for as long as its connection lives.
-   * MySQL and MariaDB round it up to whole seconds, and only `fencedTransaction` accepts it there.
+   * This frees the key of a frozen holder. `Infinity` leaves the server's own limit as it is.
+   * Default: the lease, or the server's own limit if that is shorter.
+   * MySQL and MariaDB round it up to whole seconds, and only `fencedTransaction` sets a limit there.
    */
   readonly idleTimeoutMs?: number | undefined;
 }
@@ -135,40 +138,51 @@ export function checkFenceOptions(options: FenceOptions): CheckedOptions {
   checkOptions(options, ["table", "idleTimeoutMs"]);
   const table = tableName(options);
   const { idleTimeoutMs } = options;
-  if (idleTimeoutMs !== undefined) checkDuration("idleTimeoutMs", idleTimeoutMs, 1, IDLE_TIMEOUT_MS_MAX);
+  if (idleTimeoutMs !== undefined && idleTimeoutMs !== Infinity)
+    checkDuration("idleTimeoutMs", idleTimeoutMs, 1, IDLE_TIMEOUT_MS_MAX);
   return { table, idleTimeoutMs };
 }
 
-export async function transactionId(read: Read): Promise<string> {
-  // Pgpool-II would send a first SELECT to a standby, which has no transaction ids.
-  return (await read(`/*NO LOAD BALANCE*/ SELECT ${TRANSACTION_ID} AS value`))[0].value;
+/** Returns the idle limit of a ticket's transaction, or `Infinity`. Unless it is chosen, a stricter one stays. */
+export function idleLimit(ticket: Fenced, { idleTimeoutMs }: FenceOptions): { ms: number; chosen: boolean } {
+  const ms = idleTimeoutMs ?? checkDuration("leaseMs", ticket.leaseMs ?? DEFAULT_MS, 1, IDLE_TIMEOUT_MS_MAX);
+  return { ms: Math.ceil(ms), chosen: idleTimeoutMs !== undefined };
+}
+
+/** Returns the candidates for the server's code, because Drizzle, Sequelize and Prisma each wrap the driver's error. */
+export function codesOf(error: unknown): unknown[] {
+  const { code, cause, original, meta } = Object(error);
+  return [code, cause?.code, original?.code, meta?.driverAdapterError?.cause?.originalCode];
+}
+
+/** Returns what to throw for the error of a first statement. */
+export function refuseOtherDatabases(error: unknown): unknown {
+  const foreign = codesOf(error).some((code) => FOREIGN_CODES.includes(code as string));
+  return foreign ? Object.assign(unsupportedDatabase(), { cause: error }) : error;
 }
 
 /** A query function hides its connection, so only the server can say whether two statements share a transaction. */
 export async function requireTransaction(read: Read): Promise<void> {
-  const first = await transactionId(read).catch((error) => {
-    // Drizzle, Sequelize and Prisma each wrap the driver's error.
-    const { code, cause, original, meta } = Object(error);
-    const codes = [code, cause?.code, original?.code, meta?.driverAdapterError?.cause?.originalCode];
-    if (!codes.some((one) => FOREIGN_CODES.includes(one))) throw error;
-    throw Object.assign(unsupportedDatabase(), { cause: error });
-  });
-  if (first !== (await transactionId(read))) throw new NoTransactionError();
+  // Pgpool-II would send a first SELECT to a standby, which has no transaction ids.
+  const id = async () => (await read("/*NO LOAD BALANCE*/ SELECT txid_current()::text AS value"))[0].value;
+  const first = await id().catch((error) => Promise.reject(refuseOtherDatabases(error)));
+  if (first !== (await id())) throw new NoTransactionError();
 }
 
-/** Checks a ticket, and returns the function that advances its marks and resolves to the transaction's id. */
+/** Checks a ticket, and returns the function that advances its marks. */
 export function prepareFence(
   ticket: Fenced,
-  { table, idleTimeoutMs }: CheckedOptions,
+  options: CheckedOptions,
   { onlyTicket = false } = {},
-): (read: Read) => Promise<string | undefined> {
+): (read: Read) => Promise<void> {
   const token = checkToken(ticket?.token);
   const keys = markKeys(ticket);
-  // These travel with the marks, because every round trip delays the next holder.
-  let columns = `${TRANSACTION_ID} AS id`;
-  if (idleTimeoutMs !== undefined) {
-    columns += `, set_config('idle_in_transaction_session_timeout', '${Math.ceil(idleTimeoutMs)}', true)`;
-  }
+  const { table } = options;
+  const { ms, chosen } = idleLimit(ticket, options);
+  const own = `NULLIF(1000 * extract(epoch FROM current_setting(${IDLE_SETTING})::interval), 0)`;
+  // The limit travels with the marks, because every round trip delays the next holder.
+  const limit = chosen ? ms : `LEAST(${ms}, ${own})`;
+  const columns = ms === Infinity ? "" : `, set_config(${IDLE_SETTING}, ${limit}::bigint::text, true)`;
   return async (read) => {
     const marks: Row[] = [];
     for (const [index, key] of keys.entries()) {
@@ -182,7 +196,6 @@ export function prepareFence(
       if (!mark) throw unreadable();
       if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
     }
-    return marks[0]?.id;
   };
 }
 
@@ -219,7 +232,7 @@ function raiseMarks(
           THEN true
         ELSE ${awaitReaders} END
       ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
-      RETURNING token::text AS value, ${columns}`,
+      RETURNING token::text AS value${columns}`,
   );
 }
 
@@ -238,11 +251,11 @@ async function lockMark(read: Read, table: string, key: string, columns: string)
         WHEN pg_advisory_xact_lock_shared(hashtextextended(${text}, 1)) IS NOT NULL
           THEN pg_try_advisory_xact_lock(hashtextextended(${text}, 2)) END
       ON CONFLICT (key) DO NOTHING RETURNING token)
-    SELECT COALESCE((SELECT token::text FROM ticketing_added), ${locked}, '') AS value, ${columns}`,
+    SELECT COALESCE((SELECT token::text FROM ticketing_added), ${locked}, '') AS value${columns}`,
   );
   if (mark.value) return mark;
   // A writer may have committed the first mark after that statement took its snapshot.
-  return (await read(`SELECT COALESCE(${locked}, '0') AS value, ${columns}`))[0];
+  return (await read(`SELECT COALESCE(${locked}, '0') AS value${columns}`))[0];
 }
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
@@ -252,7 +265,7 @@ export function markKeys({ keys, slot }: Fenced): string[] {
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
 }
 
-function runner(database: Database, refusal: () => Error): (sql: string) => PromiseLike<unknown> {
+export function runner(database: Database, refusal = unreadable): Run {
   const { query, raw, execute } = (database ?? {}) as Record<string, unknown>;
   // A Knex transaction is also a function, which starts a query on a table.
   if (typeof database === "function") {
@@ -264,8 +277,7 @@ function runner(database: Database, refusal: () => Error): (sql: string) => Prom
   throw refusal();
 }
 
-export function reader(database: Database, refusal = unreadable): Read {
-  const run = runner(database, refusal);
+export function reader(run: Run): Read {
   return async (sql) => {
     const result = await run(sql);
     const rows: unknown = Array.isArray(result) ? result : (result as { rows?: unknown } | undefined)?.rows;

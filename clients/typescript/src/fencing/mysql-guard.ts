@@ -9,7 +9,7 @@ import { InvalidInputError } from "../core/errors.js";
 import { type Ending, mysqlEndingOf } from "../core/sql.js";
 import { type Callback, deliver } from "./connection.js";
 import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
-import type { CheckedOptions, Fenced } from "./marks.js";
+import { type CheckedOptions, codesOf, type Fenced, idleLimit } from "./marks.js";
 import { MySqlMarks } from "./mysql-marks.js";
 import { type MySqlConnection, type Send, sender, showsIdle } from "./mysql2.js";
 
@@ -25,12 +25,13 @@ export class MySqlGuard extends Guard {
   readonly #send: Send;
   readonly #running = new Set<unknown>(); // The callbacks of the statements that have no answer yet.
   #restoreSql: string | undefined;
-  #wasRolledBack = async () => true; // `fence` replaces this with a function that asks the server.
+  #hasEnded = async () => true; // `fence` replaces this with a function that asks the server.
   /** A statement has failed, or could hide a failure, so only the server knows whether the transaction has lasted. */
   #inDoubt = false;
   #lastError: Error | undefined;
   /** Set once a statement is known to end the transaction early. Later statements fail with this error. */
   #endReason: Error | undefined;
+  #mayBeStored = false;
 
   /** @param mayHaveRead Whether the application's code has run in this transaction already. */
   constructor(
@@ -50,17 +51,39 @@ export class MySqlGuard extends Guard {
     }
   }
 
-  /** Advances the marks, and returns the function that fails if the transaction has ended since. */
-  async fence(ticket: Fenced, { table, idleTimeoutMs }: CheckedOptions): Promise<() => void> {
-    const marks = new MySqlMarks(this.#send, table, ticket);
+  async fence(ticket: Fenced, options: CheckedOptions): Promise<void> {
+    const marks = new MySqlMarks(this.#send, options.table, ticket);
+    const { ms, chosen } = idleLimit(ticket, options);
     // The session keeps its earlier settings in user variables, which saves a round trip to read them.
-    const change: Assign = (name, value) => `@ticketing_${name} = @@${name}, SESSION ${name} = ${value}`;
+    const change: Assign = (name, value) =>
+      `@ticketing_${name} = @@${name}, SESSION ${name} = ` +
+      (chosen ? value : `CAST(LEAST(@@${name}, ${value}) AS UNSIGNED)`);
     const restore: Assign = (name) => `SESSION ${name} = @ticketing_${name}, @ticketing_${name} = NULL`;
-    this.#restoreSql = setStatement(idleTimeoutMs, restore);
-    await this.#send(setStatement(idleTimeoutMs, change));
+    this.#restoreSql = setStatement(ms, restore);
+    await this.#send(setStatement(ms, change));
     await (this.mayHaveRead ? marks.advanceAfterReads() : marks.advance());
-    this.#wasRolledBack = await marks.watchForRollback();
-    return () => this.#requireOpen();
+    this.#hasEnded = await marks.watchForEnd();
+  }
+
+  async requireIntact(): Promise<void> {
+    this.#requireOpen();
+  }
+
+  async explain(error: unknown): Promise<unknown> {
+    if (!this.#endReason && !this.broken && !codesOf(error).includes("ER_LOCK_DEADLOCK"))
+      await this.#askServer().catch(() => {});
+    if (!this.#mayBeStored || error === this.#endReason) return error;
+    return Object.assign(mayBeStored(undefined), { cause: error });
+  }
+
+  /** Notices an end that no answer has shown. */
+  async #askServer(): Promise<void> {
+    if ((this.#inDoubt || this.#running.size > 0) && (await this.#hasEnded())) this.#noteUnknownEnd();
+  }
+
+  #noteUnknownEnd(): void {
+    this.#mayBeStored ||= !this.#endReason;
+    this.#endReason ??= mayBeStored(this.#lastError);
   }
 
   protected async awaitStatements(): Promise<void> {
@@ -91,15 +114,15 @@ export class MySqlGuard extends Guard {
     try {
       if (ending !== "rollback") this.#requireOpen();
       if (ending === "commit") this.refuseEarlyCommit();
-      if (ending === "implicit") throw implicitCommit("that statement was refused");
+      if (ending === "implicit") throw implicitCommit();
     } catch (error) {
       // The caller of a stream expects no promise.
       if (!callback) throw error;
       return deliver(Promise.reject(error), callback);
     }
-    if (ending === "rollback") this.#endReason ??= endedByWork(false);
-    // A stream reports its errors elsewhere, and a procedure or BEGIN NOT ATOMIC can catch them or roll back.
-    this.#inDoubt ||= !callback || /\b(?:call|execute|atomic|rollback)\b/i.test(sql);
+    if (ending === "rollback") this.#endReason ??= endedByWork("rolled back");
+    // A stream reports its errors elsewhere, and a procedure or BEGIN NOT ATOMIC can catch them or end the transaction.
+    this.#inDoubt ||= !callback || /\b(?:call|execute|atomic|commit|rollback|begin|start)\b/i.test(sql);
     const observe = (error: Error | null, ...results: unknown[]) => {
       this.#running.delete(observe);
       this.#observe(error, results[0]);
@@ -116,9 +139,7 @@ export class MySqlGuard extends Guard {
       if (error.fatal) this.errors.note(error);
       if (error.errno === DEADLOCK) this.#endReason ??= rolledBack(error);
     } else if ([result].flat().some(showsIdle)) {
-      this.#endReason ??= implicitCommit(
-        "the transaction has ended, and its earlier writes may be committed",
-      );
+      this.#noteUnknownEnd();
     }
   }
 
@@ -126,7 +147,7 @@ export class MySqlGuard extends Guard {
     this.requireConnected();
     if (this.#endReason) throw this.#endReason;
     if (this.isIn("aborting", "finishing")) throw outlivedBlock();
-    if (this.isIn("detached")) throw endedByWork(this.committed);
+    if (this.isIn("detached")) throw this.endedByWork();
   }
 
   /** A rollback never fails, because Drizzle would throw that error in place of the real one. */
@@ -140,8 +161,7 @@ export class MySqlGuard extends Guard {
     try {
       this.#requireOpen();
       this.transition("endTransaction");
-      const doubt = this.#inDoubt || this.#running.size > 0;
-      if (doubt && (await this.#wasRolledBack())) throw rolledBack(this.#lastError);
+      await this.#askServer();
       if (this.#endReason) throw this.#endReason;
       // The ORM's hooks have run since the block's last check.
       this.holder.check();
@@ -176,22 +196,34 @@ export class MySqlGuard extends Guard {
 type Assign = (name: string, value: number) => string;
 
 /** Returns a SET statement for the session variables that the block changes. Only MariaDB runs an `M!` comment. */
-function setStatement(idleMs: number | undefined, assign: Assign): string {
+function setStatement(idleMs: number, assign: Assign): string {
   const sql = `SET ${assign("autocommit", 0)}`;
-  if (idleMs === undefined) return sql;
+  if (idleMs === Infinity) return sql;
   const limit = (name: string) => assign(name, Math.ceil(idleMs / 1000));
   return `${sql}, ${limit("wait_timeout")} /*M! , ${MARIADB_LIMITS.map(limit)} */`;
 }
 
-function rolledBack(cause: Error | undefined): Error {
-  const reason = cause ? ` (${cause.message})` : "";
+function rolledBack(cause: Error): Error {
   return new Error(
-    `cannot commit: the database rolled the transaction back${reason}, but the work went on; run the whole block again`,
+    `cannot commit: the database rolled the transaction back (${cause.message}), but the work went on; run the whole block again`,
     { cause },
   );
 }
 
-function implicitCommit(outcome: string): Error {
-  const expected = "a function without BEGIN, DDL, LOCK TABLES, or a script or procedure that commits";
-  return new InvalidInputError("work", "(a statement ends the transaction)", expected, outcome);
+function mayBeStored(cause: Error | undefined): Error {
+  return new Error(
+    "the transaction ended before the work did: if a deadlock rolled the transaction back, run the whole block again; " +
+      "if a script or procedure committed, the earlier writes are stored, so remove that commit",
+    { cause },
+  );
+}
+
+function implicitCommit(): Error {
+  const expected = "a function without BEGIN, DDL or LOCK TABLES";
+  return new InvalidInputError(
+    "work",
+    "(a statement ends the transaction)",
+    expected,
+    "that statement was refused",
+  );
 }

@@ -59,9 +59,8 @@ export class MySqlMarks {
     if (!this.#shared) await this.#raise();
   }
 
-  /** Returns a function that says whether the transaction was rolled back since. A writer's raised mark shows that. */
-  async watchForRollback(): Promise<() => Promise<boolean>> {
-    if (!this.#shared) return async () => (await this.#read(this.#keys[0] as string)) !== this.#token;
+  /** Returns a function that says, once, whether the transaction has ended since. */
+  async watchForEnd(): Promise<() => Promise<boolean>> {
     await this.send("SAVEPOINT ticketing_block");
     return async () => !(await this.#trySavepoint("RELEASE SAVEPOINT ticketing_block"));
   }

@@ -1,8 +1,8 @@
 /** Keeps the invariants of guard.ts on a `pg` connection, by following the server's messages. */
 
-import { changesRows, endingOf } from "../core/sql.js";
+import { endingOf } from "../core/sql.js";
 import { type Callback, deliver } from "./connection.js";
-import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
+import { Guard, type Holder, outlivedBlock } from "./guard.js";
 import {
   cancelStatement,
   discard,
@@ -42,9 +42,15 @@ export class PgGuard extends Guard {
     }
   }
 
-  /** Whether the transaction is known to be open, with no failed or running statement. */
-  get intact(): boolean {
-    return this.isIn("working") && this.#status === "T" && !this.#ended && this.#client.readyForQuery;
+  async requireIntact(): Promise<void> {
+    this.requireConnected();
+    // This waits for running statements, and gets the server's error if one has failed.
+    if (!this.#ended && (this.#status !== "T" || !this.#client.readyForQuery)) await this.#send("SELECT 1");
+    if (this.#ended) throw this.endedByWork();
+  }
+
+  async explain(error: unknown): Promise<unknown> {
+    return this.committed ? Object.assign(this.endedByWork(), { cause: error }) : error;
   }
 
   protected async awaitStatements(): Promise<void> {
@@ -113,9 +119,8 @@ export class PgGuard extends Guard {
     }
     try {
       if (!isCursor) this.requireConnected();
-      if (this.#ended && this.isIn("working") && ending !== "rollback") throw endedByWork(this.committed);
-      const isLateWork = this.isIn("aborting", "finishing") && this.holder.exclusive;
-      if (isLateWork && changesRows(String(text))) throw outlivedBlock();
+      if (this.#ended && this.isIn("working") && ending !== "rollback") throw this.endedByWork();
+      if (this.isIn("aborting", "finishing") && this.holder.exclusive) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
       // The caller of a cursor or stream expects no promise.
@@ -130,7 +135,7 @@ export class PgGuard extends Guard {
     try {
       // The ORM's hooks have run since the block's last check.
       this.holder.check();
-      if (this.#ended) throw endedByWork(this.committed);
+      if (this.#ended) throw this.endedByWork();
     } catch (error) {
       this.refusal = error;
       await this.#rollBack("ROLLBACK");
@@ -138,6 +143,7 @@ export class PgGuard extends Guard {
     }
     try {
       this.requireConnected();
+      this.transition("endTransaction");
       await this.#send(sql);
       // The server answers the COMMIT of a failed transaction with the tag ROLLBACK, and no error.
       this.committed = this.#lastTag !== "ROLLBACK";

@@ -46,6 +46,8 @@ function check(name, drivers, sold, play, settings = {}) {
 }
 
 const GUARDED = ["pool", "knex", "drizzle", "typeorm"];
+const HOOKS = ["prisma", "sequelize", "kysely"];
+const LATE = /statement after its end|already complete|already released/;
 const LIMIT = { query_timeout: 1200 };
 const naming = (pattern) => (error) => pattern.test(`${error} ${error.cause}`);
 const wrapped = (orm, members) => ({ ...members, transaction: (run) => orm.transaction(run) });
@@ -73,12 +75,108 @@ check("a commit behind the guard's back is admitted", ["client"], 1, (sell, { so
   assert.rejects(sell(source.query.bind(source, "COMMIT", [], undefined)), /writes are committed/),
 );
 
-check("a commit behind a hook is admitted", ["prisma", "sequelize", "kysely"], 1, (sell) =>
+check(
+  "a commit behind the guard's back is admitted by work that fails",
+  ["client"],
+  1,
+  (sell, { source }) => {
+    const commit = source.query.bind(source, "COMMIT", [], undefined);
+    return assert.rejects(
+      sell(() => commit().then(soldOut)),
+      naming(/writes are committed.*sold out/),
+    );
+  },
+);
+
+check("a commit behind a hook is refused", HOOKS, 0, (sell) =>
   assert.rejects(
     sell(({ query }) => query("COMMIT")),
-    /writes are committed/,
+    naming(/cannot commit inside/),
   ),
 );
+
+check("a write after a rollback behind a hook is admitted", HOOKS, 2, async (sell) => {
+  for (const ending of [() => {}, soldOut]) {
+    const work = ({ query }) =>
+      query("ROLLBACK")
+        .then(() => query(SELL))
+        .then(ending);
+    await assert.rejects(sell(work), /later ones are stored without fencing/);
+  }
+});
+
+check("a script cannot write after its rollback", GUARDED, 0, (sell, { execute }) =>
+  assert.rejects(
+    sell((tx) => execute(tx, `ROLLBACK; ${SELL}`)),
+    naming(/commit was refused/),
+  ),
+);
+
+check("a write after the block is refused", [...GUARDED, ...HOOKS], 1, async (sell, { execute }) => {
+  const kept = [];
+  await sell((tx) => kept.push(tx));
+  await assert.rejects(
+    sell((tx) => kept.push(tx) && soldOut()),
+    /sold out/,
+  );
+  for (const tx of kept) await assert.rejects(async () => execute(tx, SELL), naming(LATE));
+});
+
+check("a write cannot queue behind the commit", GUARDED, 1, async (sell, { execute }, context) => {
+  const { query } = pg.Client.prototype;
+  let lent;
+  let late;
+  context.mock.method(pg.Client.prototype, "query", function (sql, ...rest) {
+    const result = query.call(this, sql, ...rest);
+    if (/^commit/i.test(sql)) late ??= assert.rejects(async () => execute(lent, SELL), naming(LATE));
+    return result;
+  });
+  await sell((tx) => {
+    lent = tx;
+  });
+  assert.ok(late);
+  await late;
+});
+
+check("a late callback or bound method is refused", ["pool"], 1, async (sell) => {
+  let query;
+  await sell((client) => {
+    query = client.query.bind(client);
+  });
+  await assert.rejects(query(SELL), LATE);
+  assert.match(String(await new Promise((resolve) => query(SELL, resolve))), LATE);
+});
+
+check(
+  "the next buyer cannot commit a sale that a hook failed to roll back",
+  ["pool"],
+  0,
+  async (sell, { source }) => {
+    const client = await source.connect();
+    const transaction = async (run) => {
+      await client.query("BEGIN");
+      await run({ query: (sql) => client.query(sql) });
+    };
+    await assert.rejects(sell(soldOut, { transaction }), /sold out/);
+    await assert.rejects(client.query("COMMIT"), /cannot commit inside/);
+    client.release();
+  },
+);
+
+check("an own transaction has an idle limit, unless it declines", ["knex"], 0, async (_, { transaction }) => {
+  for (const [idleTimeoutMs, limit] of [
+    [undefined, "30s"],
+    [Infinity, "0"],
+    [61_000, "61s"],
+  ]) {
+    await transaction(async (trx) => {
+      await advanceMarks(trx, fakeTicket("seat"), { idleTimeoutMs });
+      assert.deepEqual(Object.values((await trx.raw("SHOW idle_in_transaction_session_timeout")).rows[0]), [
+        limit,
+      ]);
+    });
+  }
+});
 
 check("work that rolls back and throws keeps its error", GUARDED, 0, (sell, { end }) =>
   assert.rejects(
@@ -239,19 +337,6 @@ check(
   { query_timeout: 5000 },
 );
 
-check("a read may outlive a failed block", ["pool", "drizzle"], 0, async (sell, database) => {
-  let prices;
-  const keepReading = async (tx) => {
-    for (let seat = 0; seat < 20; seat++) await database.execute(tx, "SELECT 20");
-  };
-  const work = (tx) => {
-    prices = keepReading(tx);
-    return soldOut();
-  };
-  await assert.rejects(sell(work), /sold out/);
-  await assert.doesNotReject(prices);
-});
-
 check("nested transactions work", GUARDED.slice(1), 2, (sell, { execute }) =>
   sell(async (tx) => {
     await tx.transaction((inner) => execute(inner, SELL));
@@ -266,7 +351,7 @@ check("a hook may pass a savepoint of a test's transaction", GUARDED.slice(1), 1
   transaction((outer) => sell(undefined, { transaction: (run) => outer.transaction(run) })),
 );
 
-check("a hook may lend a test's own transaction", GUARDED, 1, (sell, { transaction }) =>
+check("a hook may lend a test's own transaction", GUARDED.slice(1), 1, (sell, { transaction }) =>
   transaction(async (outer) => {
     const hook = { transaction: (run) => run(outer) };
     await sell(undefined, hook);
@@ -417,7 +502,7 @@ check("a closed connection is reported with its reason", ["typeorm"], 0, (sell) 
     await tx.query("SET LOCAL idle_in_transaction_session_timeout = 10");
     await closed;
   };
-  return assert.rejects(sell(freeze), /idle-in-transaction timeout/);
+  return assert.rejects(sell(freeze), /idle-in-transaction timeout.*pass idleTimeoutMs/);
 });
 
 check("a subscriber cannot prevent the rollback", ["typeorm"], 0, (sell, { source }) => {

@@ -142,10 +142,43 @@ check(
   (sell) =>
     assert.rejects(
       sell((tx) => tx.query(`DO 0; COMMIT; ${SELL}`)),
-      /may be committed/,
+      /earlier writes are stored/,
     ),
   { multipleStatements: true },
 );
+
+check("a commit in a procedure is admitted, also by work that fails", ALL, 2, async (sell, { execute }) => {
+  await rival.query(`DROP PROCEDURE IF EXISTS finish; CREATE PROCEDURE finish() BEGIN COMMIT; ${SELL}; END`);
+  for (const ending of [() => {}, soldOut])
+    await assert.rejects(
+      sell((tx) => execute(tx, "CALL finish()").then(ending)),
+      /earlier writes are stored/,
+    );
+});
+
+check("a write after the block is refused", ALL, 1, async (sell, { execute }) => {
+  const kept = [];
+  await sell((tx) => kept.push(tx));
+  await assert.rejects(
+    sell((tx) => kept.push(tx) && soldOut()),
+    /sold out/,
+  );
+  for (const tx of kept)
+    await assert.rejects(
+      async () => execute(tx, SELL),
+      naming(/after its end|already complete|already released/),
+    );
+});
+
+check("a late prepared statement or stream is refused", ["pool"], 1, async (sell) => {
+  let statement;
+  let connection;
+  await sell(async (tx) => {
+    [statement, connection] = [await tx.prepare(SELL), tx.connection];
+  });
+  await assert.rejects(statement.execute([]), /after its end/);
+  assert.throws(() => connection.query(SELL), /after its end/);
+});
 
 check("a statement that outlasts its timeout is rolled back", ["pool"], 0, (sell) =>
   assert.rejects(

@@ -29,13 +29,13 @@ let database;
 let outer;
 let sale;
 
-async function sell({ keys, limit, shared, idle_ms, hook }) {
+async function sell({ keys, limit, shared, idle_ms, lease_ms, hook }) {
   sale = { controller: new AbortController(), steps: new EventEmitter() };
   const steps = on(sale.steps, "step");
   const options = {
-    leaseMs: 250_000,
+    leaseMs: lease_ms ?? 250_000,
     waitMs: 60_000,
-    idleTimeoutMs: idle_ms,
+    idleTimeoutMs: idle_ms === 0 ? Infinity : idle_ms,
     signal: sale.controller.signal,
     ...(limit ? { limit } : { shared }),
   };
