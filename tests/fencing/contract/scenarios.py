@@ -625,8 +625,6 @@ class Scenario:
 
     def applies_to(self, driver):
         lacking = driver.lacks.keys() & {self.name, self.needs}
-        if self.needs == "safe_defaults" and not driver.safe_defaults:
-            return False
         return driver.database in self.on and not lacking and (self.pools or not driver.pooled)
 
 
@@ -642,7 +640,7 @@ SCENARIOS = [
     Scenario("a savepoint", savepoint),
     Scenario("round trips", round_trips, on=SERVERS),
     Scenario("the idle limit is set", idle_limit_is_set, on=SERVERS),
-    Scenario("the idle limit is the lease", default_idle_limit, on=SERVERS, needs="safe_defaults"),
+    Scenario("the idle limit is the lease", default_idle_limit, on=SERVERS),
     Scenario("the idle limit is restored", own_idle_limit_returns, on=INNODB),
     Scenario("the snapshot is new", snapshot, on=INNODB),
     Scenario("serializable", serializable, on=POSTGRESQL, once=True),
@@ -667,8 +665,8 @@ SCENARIOS = [
     Scenario("a write after a caught deadlock", deadlock, True, True, on=INNODB),
     Scenario("the body commits", body_ends_the_transaction, "commit", needs="commit"),
     Scenario("the body rolls back", body_ends_the_transaction, "rollback", needs="rollback"),
-    Scenario("the body sends COMMIT", body_ends_it_in_sql, "COMMIT", needs="safe_defaults"),
-    Scenario("the body sends ROLLBACK", body_ends_it_in_sql, "ROLLBACK", needs="safe_defaults"),
+    Scenario("the body sends COMMIT", body_ends_it_in_sql, "COMMIT"),
+    Scenario("the body sends ROLLBACK", body_ends_it_in_sql, "ROLLBACK"),
     Scenario("a hook fails before the commit", hook, "fail_before_commit", "hook failed", needs="hooks"),
     Scenario("a hook spoils the commit", hook, "spoil_before_commit", SPOILED, on=POSTGRESQL, needs="hooks"),
     Scenario("a hook fails after the commit", hook, "fail_after_commit", None, needs="hooks"),
@@ -712,13 +710,7 @@ SCENARIOS = [
     Scenario("the marks match an old worker's", same_marks_as_old, on=SERVERS, **OLD),
     Scenario("a reader takes turns with an old reader", readers_of_a_new_key, on=INNODB, **OLD),
     Scenario("a frozen holder", frozen_holder, on=SERVERS, once=True),
-    Scenario(
-        "a frozen holder without options",
-        frozen_holder_without_options,
-        on=SERVERS,
-        once=True,
-        needs="safe_defaults",
-    ),
+    Scenario("a frozen holder without options", frozen_holder_without_options, on=SERVERS, once=True),
     Scenario("the cluster dies", cluster_dies, on=POSTGRESQL, once=True, fixtures=["make_cluster"]),
 ]
 SHORT = {

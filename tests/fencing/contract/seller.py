@@ -66,8 +66,6 @@ class Driver:
     """Whether a program can go on with its connection object after a loss. Such a driver may remember settings."""
     pings: bool = False
     """Whether a program can also ask for that inside the block."""
-    safe_defaults: bool = False
-    """Whether the library runs the scenarios that need no option."""
 
 
 class Seller:

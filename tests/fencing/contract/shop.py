@@ -59,11 +59,7 @@ class Shop:
 
     def start(self, **options):
         self.token = None
-        # The limit must not outlast the sale, however that ends.
-        idle = {} if self.driver.database == "sqlite" or self.driver.safe_defaults else {"idle_ms": 120_000}
-        options = {"keys": [KEY]} | idle | self.driver.options | options
-        if not self.driver.safe_defaults and options.get("idle_ms") == 0:
-            del options["idle_ms"]
+        options = {"keys": [KEY]} | self.driver.options | options
         self.seller.tell("sell", **{name: value for name, value in options.items() if value is not None})
 
     def proceeds(self):

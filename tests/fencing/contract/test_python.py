@@ -122,7 +122,6 @@ def driver(database, name, in_ci="all", **options):
         reconnects=has("pymysql", *ORMS) and name != "django-manual",
         # After a ping, mysqlclient reconnects with the server's defaults, with or without a block.
         pings=database in INNODB and name in KEEP_SETTINGS_AFTER_A_PING,
-        safe_defaults=True,
     )
 
 

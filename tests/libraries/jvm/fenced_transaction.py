@@ -29,7 +29,6 @@ INTERRUPT = dict.fromkeys(
 SPRING = INTERRUPT | dict.fromkeys(["commit", "rollback"], "the work gets no connection")
 JDBC = INTERRUPT | {"hooks": "JDBC has none"}
 POOL = JDBC | {"outer": "a pool hands out no open transaction"}
-UNGUARDED = dict.fromkeys(["commit", "rollback"], "only the pool's seller uses withCommitGuard")
 
 
 def java_for_tests(folder):
@@ -48,7 +47,7 @@ def reconnecting(name, database, in_ci):
 
 class JvmContract(Contract):
     drivers = (
-        Driver("connection", lacks=JDBC | UNGUARDED),
+        Driver("connection", lacks=JDBC),
         Driver("pool", pooled=True, lacks=POOL),
         Driver("spring", pooled=True, lacks=SPRING, in_ci="short"),
         Driver("jpa", pooled=True, lacks=SPRING),
@@ -58,7 +57,7 @@ class JvmContract(Contract):
         ),
         Driver("pool", "mysql", pooled=True, added_trips=9, lacks=POOL, in_ci="short"),
         Driver("jpa", "mysql", pooled=True, added_trips=12, lacks=SPRING, in_ci="short"),
-        Driver("connection", "mysql", added_trips=11, lacks=JDBC | UNGUARDED, in_ci="none"),
+        Driver("connection", "mysql", added_trips=11, lacks=JDBC, in_ci="none"),
         Driver("spring", "mysql", pooled=True, added_trips=10, lacks=SPRING, in_ci="none"),
         # The suffix selects MariaDB's own JDBC driver.
         Driver("pool_mariadb", "mariadb", pooled=True, added_trips=8, lacks=POOL, in_ci="none"),

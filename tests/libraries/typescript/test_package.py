@@ -334,9 +334,9 @@ def test_the_declarations_still_fit_those_of_the_last_release(last_release):
     for file in (last_release / "dist").rglob("*.d.ts"):
         # Private fields would make the old and new classes incompatible by name alone.
         text = file.read_text().replace("#private;", "")
-        file.write_text(
-            text.replace("./ticket.js", "ticketing-client") if file.name == "options.d.ts" else text
-        )
+        if file.name in ("options.d.ts", "block.d.ts"):
+            text = re.sub(r"\.+/(ticket|broker)\.js", "ticketing-client", text)
+        file.write_text(text)
     options = re.findall(r"export interface (\w+)", (last_release / "dist/options.d.ts").read_text())
     given = [
         *options,

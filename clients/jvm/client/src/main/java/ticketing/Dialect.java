@@ -18,13 +18,4 @@ enum Dialect {
           throw new InvalidInputException("connection", product, "to PostgreSQL, MySQL or MariaDB");
     };
   }
-
-  /** Unlike {@link #of}, this refuses no connection. */
-  static boolean isMySql(Connection connection) throws SQLException {
-    try {
-      return connection.getMetaData() != null && of(connection) == MYSQL;
-    } catch (InvalidInputException e) {
-      return false;
-    }
-  }
 }

@@ -4,7 +4,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.Statement;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.Comparator;
@@ -19,8 +18,10 @@ import org.jspecify.annotations.Nullable;
  * library uses the same table and locks.
  */
 public final class Fencing {
-  /** Uses the table {@code ticketing_marks}, without an idle timeout. */
-  public static final Fencing DEFAULT = new Fencing("ticketing_marks", 0, false);
+  private static final long LEASE = -1;
+
+  /** Uses the table {@code ticketing_marks}, the lease as the idle limit, and the commit guard. */
+  public static final Fencing DEFAULT = new Fencing("ticketing_marks", LEASE, true);
 
   private final String table;
   private final long idleMs;
@@ -42,7 +43,8 @@ public final class Fencing {
 
   /**
    * Makes the database end a transaction that stays idle for this long, so that a frozen holder
-   * cannot block its successors. MySQL and MariaDB round it up to whole seconds.
+   * cannot block its successors. The default is the lease, or the server's own limit if that is
+   * shorter. MySQL and MariaDB round it up to whole seconds.
    */
   public Fencing withIdleTimeout(Duration timeout) {
     long nanos = Time.nanos(timeout);
@@ -53,13 +55,30 @@ public final class Fencing {
   }
 
   /**
-   * Gives the {@link Work} a proxy of its connection that refuses {@code commit()}, {@code
-   * rollback()} and {@code setAutoCommit(true)} with an {@link SQLException}. The transaction then
-   * rolls back. Savepoints still work. Use {@code unwrap} instead of a cast to reach the driver's
-   * connection.
+   * Leaves the server's own idle limit as it is. Without one, a frozen holder blocks its successors
+   * for as long as its connection lives.
+   */
+  public Fencing withoutIdleTimeout() {
+    return new Fencing(table, 0, guarded);
+  }
+
+  /**
+   * Gives the {@link Work} a proxy of its connection, which is the default. The proxy refuses
+   * {@code commit()}, {@code rollback()} and {@code setAutoCommit(true)} with an {@link
+   * SQLException}, and the transaction then rolls back. Savepoints still work. A pool's connection
+   * and its statements also refuse every call after the work. Use {@code unwrap} to reach the
+   * driver's objects.
    */
   public Fencing withCommitGuard() {
     return new Fencing(table, idleMs, true);
+  }
+
+  /**
+   * Gives the {@link Work} the connection itself, for code that casts it. The call still fails if
+   * the work ends the transaction, but the writes before such a commit are stored.
+   */
+  public Fencing withoutCommitGuard() {
+    return new Fencing(table, idleMs, false);
   }
 
   /** Returns the statement that creates the table in PostgreSQL, for a migration. */
@@ -137,7 +156,8 @@ public final class Fencing {
    * @throws InvalidInputException if the connection is in a transaction or to an unsupported
    *     database
    * @throws InterruptedException if the thread is interrupted before the commit
-   * @throws SQLException also if the work has caught an SQL error that aborted the transaction
+   * @throws SQLException also if the work has ended the transaction, or caught an SQL error that
+   *     aborted it. The message says so if some writes are stored.
    */
   public <T extends @Nullable Object, E extends Exception> T callInTransaction(
       TicketBroker broker, LockRequest request, DataSource pool, Work<T, E> work)
@@ -163,8 +183,12 @@ public final class Fencing {
   public <T extends @Nullable Object, E extends Exception> T callInTransaction(
       TicketBroker broker, LockRequest request, Transaction transaction, Work<T, E> work)
       throws InterruptedException, SQLException, E {
+    boolean borrowed = !(transaction instanceof JdbcTransaction jdbc) || jdbc.borrows();
     return FencedTransaction.run(
-        this, broker.lock(request), transaction, guarded ? CommitGuard.around(work) : work);
+        this,
+        broker.lock(request),
+        transaction,
+        guarded ? CommitGuard.around(work, borrowed) : work);
   }
 
   /**
@@ -194,7 +218,8 @@ public final class Fencing {
 
   /**
    * Checks and raises the ticket's marks. A reader's ticket only checks them. Call it first in the
-   * transaction, and release the ticket only after the commit or rollback.
+   * transaction, and release the ticket only after the commit or rollback. On MySQL and MariaDB, it
+   * sets no idle limit.
    *
    * @throws StaleTokenException if a later holder has written
    * @throws InvalidInputException if the connection is in autocommit mode or to an unsupported
@@ -205,29 +230,34 @@ public final class Fencing {
   public void advance(Connection connection, Ticket ticket) throws SQLException {
     if (dialectInTransaction(connection) == Dialect.POSTGRESQL) {
       advanceOnPostgres(connection, ticket, false);
-    } else if (idleMs == 0) {
+    } else if (idleMs <= 0) {
       MySqlSession session = new MySqlSession(connection);
       mySqlMarks(session, ticket).advance(session.inTransaction());
     } else {
       throw cannotLimitIdleTime(
-          "advance cannot restore the connection's wait_timeout; use runInTransaction");
+          ticket, "advance cannot restore the connection's wait_timeout; use runInTransaction");
     }
   }
 
   /** Does all that lies between the begin and the work. */
-  void prepare(Connection connection, Ticket ticket, Transaction transaction) throws SQLException {
+  FencedTransaction.EarlyCommit prepare(
+      Connection connection, Ticket ticket, Transaction transaction) throws SQLException {
     if (dialectInTransaction(connection) == Dialect.POSTGRESQL) {
-      advanceOnPostgres(connection, ticket, true);
+      long id = advanceOnPostgres(connection, ticket, true);
       transaction.rereadLoadedObjects();
-      return;
+      return failure ->
+          new PostgresSession(connection).hasCommitted(id)
+              ? FencedTransaction.committedEarly(failure)
+              : null;
     }
     MySqlSession session = new MySqlSession(connection);
     if (idleMs != 0) {
       if (!transaction.resetConnectionWith(session::restoreIdleTime)) {
         throw cannotLimitIdleTime(
+            ticket,
             "this transaction may give its connection away before wait_timeout is restored; use Spring's default for JDBC or Hibernate, implement resetConnectionWith");
       }
-      session.limitIdleTime(idleMs);
+      session.limitIdleTime(idleMs(ticket), idleMs != LEASE);
     }
     // In a pool without autocommit, a framework's new transaction can continue earlier reads.
     boolean begun = !(transaction instanceof JdbcTransaction) && session.inTransaction();
@@ -236,15 +266,21 @@ public final class Fencing {
     if (transaction.rereadLoadedObjects()) {
       marks.dropSnapshot(begun);
     }
+    return session::endBehind;
   }
 
-  private InvalidInputException cannotLimitIdleTime(String reason) {
+  /** Returns the idle limit of a ticket's transaction, or 0. */
+  long idleMs(Ticket ticket) {
+    return idleMs == LEASE ? ticket.request.leaseSeconds * 1000L : idleMs;
+  }
+
+  private InvalidInputException cannotLimitIdleTime(Ticket ticket, String reason) {
     return new InvalidInputException(
         "idle_timeout",
-        Duration.ofMillis(idleMs),
+        Duration.ofMillis(idleMs(ticket)),
         "absent here on MySQL and MariaDB, because "
             + reason
-            + ", or set wait_timeout on the connection yourself");
+            + ", or use withoutIdleTimeout() and set wait_timeout on the connection yourself");
   }
 
   private static Dialect dialectInTransaction(Connection connection) throws SQLException {
@@ -262,44 +298,41 @@ public final class Fencing {
     return new MySqlMarks(session, table, keys, ticket.token(), ticket.isShared());
   }
 
-  private void advanceOnPostgres(Connection connection, Ticket ticket, boolean oneTicket)
+  private long advanceOnPostgres(Connection connection, Ticket ticket, boolean oneTicket)
       throws SQLException {
-    PostgresMarks marks = new PostgresMarks(table, idleMs, oneTicket);
+    PostgresMarks marks = new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, oneTicket);
     List<String> keys = markKeys(ticket.keys(), ticket.slot());
-    if (ticket.isShared()) {
-      marks.check(connection, keys, ticket.token());
-    } else {
-      marks.raise(connection, keys, ticket.token());
-    }
+    return ticket.isShared()
+        ? marks.check(connection, keys.get(0), ticket.token())
+        : marks.raise(connection, keys, ticket.token());
   }
 
   /**
    * Checks that a fenced transaction can still commit. After an SQL error, PostgreSQL silently
    * rolls back at the commit. After a deadlock, MySQL silently begins another transaction. A {@link
    * Transaction} whose commit runs callbacks calls this after the last one. With the PostgreSQL
-   * JDBC driver, a check that passes takes no round trip. On MySQL and MariaDB it takes two, and
-   * releases the savepoints that were set after the marks.
+   * JDBC driver and PostgreSQL 14 or later, a check that passes takes no round trip. On MySQL and
+   * MariaDB it takes two, and releases the savepoints that were set after the marks.
    *
-   * @throws SQLException if an earlier error has aborted the transaction
+   * @throws SQLException if the transaction has ended, or an earlier error has aborted it
    */
   public static void requireIntact(Connection connection) throws SQLException {
     requireIntact(connection, false);
   }
 
   static void requireIntact(Connection connection, boolean lastCheck) throws SQLException {
-    if (TransactionState.of(connection) == TransactionState.OPEN) {
+    PostgresSession postgres = new PostgresSession(connection);
+    if (postgres.isKnownIntact()) {
       return;
     }
-    if (Dialect.isMySql(connection)) {
+    if (Dialect.of(connection) == Dialect.MYSQL) {
       MySqlSession session = new MySqlSession(connection);
       session.releaseSavepoint();
       if (!lastCheck) {
         session.setSavepoint();
       }
-    } else {
-      try (Statement statement = connection.createStatement()) {
-        statement.execute("SELECT 1");
-      }
+    } else if (postgres.hasEnded()) {
+      throw FencedTransaction.endedEarly(null);
     }
   }
 

@@ -2,7 +2,7 @@ package ticketing;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.lang.System.Logger.Level;
+import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.SQLTransactionRollbackException;
@@ -10,7 +10,6 @@ import java.sql.Statement;
 import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
@@ -25,7 +24,6 @@ record MySqlMarks(
     MySqlSession session, String table, List<String> keys, long token, boolean shared) {
   private static final int RECORD_CHANGED = 1020;
   private static final int OUT_OF_RANGE = 1690;
-  private static final AtomicBoolean WARNED = new AtomicBoolean();
 
   /** Percona XtraDB Cluster and MariaDB Galera may refuse named locks with these codes. */
   private static final List<Integer> NO_NAMED_LOCKS = List.of(1105, 1235);
@@ -53,17 +51,19 @@ record MySqlMarks(
    * Ends the snapshot of a reread, which would hide what others commit while the work waits for a
    * row lock. What was read stays valid: the committed marks reject every earlier holder, and the
    * second fence detects a later one. A reader's marks reject nobody, and a transaction that had
-   * begun may have writes, so those keep the snapshot.
+   * begun may have writes, so those are refused.
    */
   void dropSnapshot(boolean begun) throws SQLException {
     if (!begun && !shared) {
       session.connection().commit();
       advance(false);
-    } else if (!WARNED.getAndSet(true)) {
-      Reports.LOG.log(
-          Level.WARNING,
-          "rereading the session's entities has opened the snapshot of a fenced transaction, so at REPEATABLE READ its work misses what others commit while it waits for a row lock;"
-              + " if the work takes row locks, load entities only inside it, or use withoutReread()");
+    } else if (session.connection().getTransactionIsolation()
+        == Connection.TRANSACTION_REPEATABLE_READ) {
+      throw new InvalidInputException(
+          "isolation",
+          "REPEATABLE READ",
+          "READ COMMITTED for this reread, whose snapshot would hide what others commit while the work waits for a row lock;"
+              + " or use withoutReread(), or for a writer withConnectionRelease()");
     }
   }
 

@@ -2,25 +2,14 @@ package ticketing;
 
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.SQLTransactionRollbackException;
 import java.sql.Statement;
+import java.util.function.UnaryOperator;
+import org.jspecify.annotations.Nullable;
 
 /** Asks MySQL or MariaDB about a connection's transaction, and limits its idle time. */
 record MySqlSession(Connection connection) {
   private static final int NO_SUCH_SAVEPOINT = 1305;
   private static final int IN_TRANSACTION = 1568;
-
-  // Only MariaDB runs these comments. Its own limit, if one is set, replaces wait_timeout.
-  private static final String LIMIT =
-      """
-      SET @ticketing_wait = @@SESSION.wait_timeout, SESSION wait_timeout = %1$s
-      /*M! , @ticketing_idle = @@SESSION.idle_transaction_timeout, SESSION idle_transaction_timeout = %1$s */""";
-  // If the driver has reconnected, the new session has no saved limits and keeps its own.
-  private static final String RESTORE =
-      """
-      SET SESSION wait_timeout = CAST(COALESCE(@ticketing_wait, @@SESSION.wait_timeout) AS UNSIGNED)
-      /*M! , SESSION idle_transaction_timeout =
-        CAST(COALESCE(@ticketing_idle, @@SESSION.idle_transaction_timeout) AS UNSIGNED) */""";
 
   void execute(String sql) throws SQLException {
     try (Statement statement = connection.createStatement()) {
@@ -30,15 +19,8 @@ record MySqlSession(Connection connection) {
 
   /** During a transaction, the server refuses to set the next one's access mode. */
   boolean inTransaction() throws SQLException {
-    try {
-      execute("SET TRANSACTION READ " + (connection.isReadOnly() ? "ONLY" : "WRITE"));
-      return false;
-    } catch (SQLException e) {
-      if (e.getErrorCode() != IN_TRANSACTION) {
-        throw e;
-      }
-      return true;
-    }
+    return fails(
+        "SET TRANSACTION READ " + (connection.isReadOnly() ? "ONLY" : "WRITE"), IN_TRANSACTION);
   }
 
   /**
@@ -49,28 +31,60 @@ record MySqlSession(Connection connection) {
   }
 
   void releaseSavepoint() throws SQLException {
-    try {
-      execute("RELEASE SAVEPOINT ticketing_fenced");
-    } catch (SQLException e) {
-      if (e.getErrorCode() != NO_SUCH_SAVEPOINT) {
-        throw e;
-      }
-      throw new SQLTransactionRollbackException(
-          "cannot commit, because the fenced transaction has already ended: if the work caught a deadlock, its writes are rolled back, so try again;"
-              + " if it committed or ran DDL, its earlier writes are committed, so remove that statement",
-          "40000",
-          e);
+    if (hasEnded()) {
+      throw FencedTransaction.endedEarly(null);
     }
   }
 
-  void limitIdleTime(long idleMs) throws SQLException {
-    execute(LIMIT.formatted(Time.secondsRoundedUp(idleMs * Time.MS)));
+  /** A failure that reports a rollback or a lost connection explains a missing savepoint. */
+  @Nullable SQLException endBehind(Throwable failure) throws SQLException {
+    boolean explained =
+        FencedTransaction.hasState(failure, "40") || FencedTransaction.hasState(failure, "08");
+    return !explained && hasEnded() ? FencedTransaction.endedEarly(failure) : null;
+  }
+
+  private boolean hasEnded() throws SQLException {
+    return fails("RELEASE SAVEPOINT ticketing_fenced", NO_SUCH_SAVEPOINT);
+  }
+
+  private boolean fails(String sql, int code) throws SQLException {
+    try {
+      execute(sql);
+      return false;
+    } catch (SQLException e) {
+      if (e.getErrorCode() != code) {
+        throw e;
+      }
+      return true;
+    }
+  }
+
+  /** A limit that the caller has not chosen yields to a stricter one. */
+  void limitIdleTime(long idleMs, boolean chosen) throws SQLException {
+    long seconds = Time.secondsRoundedUp(idleMs * Time.MS);
+    String value = chosen ? "%2$s" : "CAST(LEAST(@@SESSION.%1$s, %2$s) AS UNSIGNED)";
+    setLimits(
+        name ->
+            ("@ticketing_%1$s = @@SESSION.%1$s, SESSION %1$s = " + value).formatted(name, seconds));
+  }
+
+  /** Only MariaDB runs the comment. Its own limits replace wait_timeout, unless they are 0. */
+  private void setLimits(UnaryOperator<String> assignment) throws SQLException {
+    execute(
+        "SET %s /*M! , %s, %s, %s */"
+            .formatted(
+                assignment.apply("wait_timeout"),
+                assignment.apply("idle_transaction_timeout"),
+                assignment.apply("idle_write_transaction_timeout"),
+                assignment.apply("idle_readonly_transaction_timeout")));
   }
 
   /** The outcome is decided by now, so a failure only costs the connection. */
   void restoreIdleTime() {
     try {
-      execute(RESTORE);
+      // If the driver has reconnected, the new session has no saved limits and keeps its own.
+      setLimits(
+          "SESSION %1$s = CAST(COALESCE(@ticketing_%1$s, @@SESSION.%1$s) AS UNSIGNED)"::formatted);
     } catch (SQLException | RuntimeException e) {
       JdbcTransaction.discard(connection, e);
     }

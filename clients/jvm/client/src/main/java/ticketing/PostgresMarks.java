@@ -6,7 +6,6 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.Collections;
 import java.util.List;
-import java.util.OptionalLong;
 
 /**
  * The statements on one table of marks. The driver sends the first one together with BEGIN.
@@ -15,10 +14,11 @@ import java.util.OptionalLong;
  * written, its readers and writers therefore also take an advisory lock.
  *
  * @param idleMs the transaction's idle timeout, or 0 to keep the connection's
+ * @param chosen whether the caller chose that timeout. Otherwise a stricter one stays.
  * @param oneTicket whether the transaction has no other tickets. One with thousands would fill the
  *     server's lock table if every key took an advisory lock.
  */
-record PostgresMarks(String table, long idleMs, boolean oneTicket) {
+record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicket) {
   // Each key takes its advisory lock and its row before the next key does, as in every library.
   // At SERIALIZABLE, reading the table would make the sales of different keys conflict.
   // The look-up locks the row, so that nobody prunes it before the update.
@@ -32,7 +32,7 @@ record PostgresMarks(String table, long idleMs, boolean oneTicket) {
           WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE) THEN true
         ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END
       ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
-      RETURNING token, key""";
+      RETURNING token""";
 
   // Only one reader inserts, because the others would wait for it. At stricter isolation levels
   // every reader inserts, which is how it detects an old snapshot.
@@ -50,13 +50,13 @@ record PostgresMarks(String table, long idleMs, boolean oneTicket) {
         (SELECT token FROM {table} WHERE key = {key} FOR SHARE))""";
 
   private static final String READER_AGAIN =
-      "SELECT token FROM {table} WHERE key = {key} FOR SHARE";
+      "SELECT COALESCE((SELECT token FROM {table} WHERE key = {key} FOR SHARE), 0)";
 
-  /** Raises a writer's marks, in the order of the keys. */
-  void raise(Connection connection, List<String> keys, long token) throws SQLException {
+  /** Raises a writer's marks, in the order of the keys. Returns the transaction's id. */
+  long raise(Connection connection, List<String> keys, long token) throws SQLException {
     String values = String.join(", ", Collections.nCopies(keys.size(), "({key})"));
     try (PreparedStatement statement =
-        connection.prepareStatement(sql(WRITER.replace("{keys}", values) + idleColumn()))) {
+        connection.prepareStatement(sql(WRITER.replace("{keys}", values)))) {
       statement.setLong(1, token);
       for (int index = 0; index < keys.size(); index++) {
         statement.setString(index + 2, keys.get(index));
@@ -71,24 +71,17 @@ record PostgresMarks(String table, long idleMs, boolean oneTicket) {
             throw new StaleTokenException(key, token, mark);
           }
         }
+        return rows.getLong(2);
       }
     }
   }
 
-  /** Checks a reader's marks, and keeps writers from them until the transaction ends. */
-  void check(Connection connection, List<String> keys, long token) throws SQLException {
-    for (String key : keys) {
-      OptionalLong mark = read(connection, READER + idleColumn(), key);
-      if (mark.isEmpty()) { // Only a new snapshot shows a row that was inserted meanwhile.
-        mark = read(connection, READER_AGAIN, key);
-      }
-      if (mark.orElse(0) > token) {
-        throw new StaleTokenException(key, token, mark.orElse(0));
-      }
-    }
+  /** Checks a reader's mark, and keeps writers from it. Returns the transaction's id. */
+  long check(Connection connection, String key, long token) throws SQLException {
+    return check(connection, READER, key, token);
   }
 
-  private OptionalLong read(Connection connection, String template, String key)
+  private long check(Connection connection, String template, String key, long token)
       throws SQLException {
     String sql = sql(template);
     long parameters = sql.chars().filter(each -> each == '?').count();
@@ -97,23 +90,37 @@ record PostgresMarks(String table, long idleMs, boolean oneTicket) {
         statement.setString(index, key);
       }
       try (ResultSet rows = statement.executeQuery()) {
-        return rows.next() && rows.getObject(1) != null
-            ? OptionalLong.of(rows.getLong(1))
-            : OptionalLong.empty();
+        // Only a new snapshot shows a row that was inserted meanwhile.
+        if (rows.next() && rows.getObject(1) == null) {
+          return check(connection, READER_AGAIN, key, token);
+        }
+        if (rows.getLong(1) > token) {
+          throw new StaleTokenException(key, token, rows.getLong(1));
+        }
+        return rows.getLong(2);
       }
     }
   }
 
-  private String idleColumn() {
-    return idleMs == 0
-        ? ""
-        : ", set_config('idle_in_transaction_session_timeout', '" + idleMs + "', true)";
+  /** These travel with the marks, because every round trip delays the next holder. */
+  private String furtherColumns() {
+    String name = "'idle_in_transaction_session_timeout'";
+    String own =
+        "NULLIF(1000 * extract(epoch FROM CAST(current_setting(" + name + ") AS interval)), 0)";
+    String limit = chosen ? String.valueOf(idleMs) : "LEAST(" + idleMs + ", " + own + ")";
+    return ", txid_current(), set_config('"
+        + PostgresSession.WITNESS
+        + "', 'on', true)"
+        + (idleMs == 0
+            ? ""
+            : ", set_config(" + name + ", CAST(CAST(" + limit + " AS bigint) AS text), true)");
   }
 
   private String sql(String template) {
     return template
-        .replace("{oneTicket}", String.valueOf(oneTicket))
-        .replace("{table}", table)
-        .replace("{key}", "CAST(? AS text)");
+            .replace("{oneTicket}", String.valueOf(oneTicket))
+            .replace("{table}", table)
+            .replace("{key}", "CAST(? AS text)")
+        + furtherColumns();
   }
 }

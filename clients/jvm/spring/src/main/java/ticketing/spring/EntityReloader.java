@@ -1,20 +1,14 @@
 package ticketing.spring;
 
-import java.lang.System.Logger.Level;
 import java.lang.reflect.Modifier;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.Savepoint;
 import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.Set;
-import java.util.WeakHashMap;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import org.hibernate.Hibernate;
@@ -29,31 +23,23 @@ import org.hibernate.type.ComponentType;
 import org.hibernate.type.EntityType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
+import org.springframework.orm.ObjectOptimisticLockingFailureException;
+import ticketing.InvalidInputException;
 
 /**
  * Shows the last holder's writes in the entities that a session loaded before the lock.
  *
- * <p>Invariants: every entity stays managed, and no change of the application is lost. JPA's {@code
- * clear} and {@code refresh} each break one of them, so this class uses Hibernate's SPI.
+ * <p>Invariants: the work runs only if no loaded value is stale, every entity stays managed, and no
+ * version or change of the application is replaced. JPA's {@code clear} and {@code refresh} each
+ * break one of them, so this class uses Hibernate's SPI.
  */
 final class EntityReloader {
-  private static final System.Logger LOG = System.getLogger("ticketing");
-
-  /** The number of mapped attributes bounds it. */
-  private static final Set<List<String>> WARNED = ConcurrentHashMap.newKeySet();
-
-  private static final Set<EntityPersister> READABLE =
-      Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
-
   /** The SQLSTATE class of a missing table, column or privilege. */
   private static final String INVALID_QUERY = "42";
 
   private static final String CONFLICT = "both this session and another writer have changed it";
 
-  private static final int MANY = 200;
-
   private final SessionImplementor session;
-  private final boolean chosen;
   private final List<Replaced> replaced = new ArrayList<>();
 
   private record Loaded(Object entity, Object id, EntityPersister mapping, Object[] state) {
@@ -64,117 +50,111 @@ final class EntityReloader {
 
   /** A field of an entity or of an embedded object. */
   private record Slot(
-      String name, Type type, Supplier<@Nullable Object> get, Consumer<@Nullable Object> set) {}
+      String name,
+      Object id,
+      Type type,
+      Supplier<@Nullable Object> get,
+      Consumer<@Nullable Object> set) {}
 
   /** A mutable value that the reload has replaced, and that the application may still hold. */
   private record Replaced(Slot slot, Object value, Object copy, @Nullable Object successor) {}
 
-  EntityReloader(SessionImplementor session, boolean chosen) {
+  EntityReloader(SessionImplementor session) {
     this.session = session;
-    this.chosen = chosen;
+  }
+
+  /** Refuses a session with entities, for a caller who has not chosen what becomes of them. */
+  void requireEmpty() {
+    List<String> names =
+        loadedEntities().keySet().stream().map(EntityPersister::getEntityName).toList();
+    if (!names.isEmpty()) {
+      throw new InvalidInputException(
+          "session",
+          "with " + String.join(", ", names),
+          "without entities from before the lock, because a query would return their old values;"
+              + " call withReread() on FencedTransactions to update them, or withoutReread() to keep them, or load them only inside the work");
+    }
   }
 
   /** Returns whether there was anything to read. */
   boolean run() throws SQLException {
-    int count = 0;
+    List<CollectionReloader> collections = new ArrayList<>();
+    session
+        .getPersistenceContext()
+        .forEachCollectionEntry(
+            (each, entry) -> {
+              if (each.wasInitialized() && entry.getLoadedPersister() != null) {
+                collections.add(
+                    new CollectionReloader(
+                        session, each, entry.getLoadedPersister(), entry.getLoadedKey()));
+              }
+            },
+            false);
+    Map<EntityPersister, List<Loaded>> groups = loadedEntities();
     try {
-      for (var group : loadedEntities().entrySet()) {
-        count += group.getValue().size();
-        tryReload(group.getKey(), group.getValue());
+      groups.forEach(this::reload);
+      for (CollectionReloader each : collections) {
+        if (!each.run()) {
+          throw conflict(each.mapping().getRole(), each.key(), CONFLICT);
+        }
       }
-    } catch (LinkageError e) {
-      warn("an entity", "this version of Hibernate is not supported", e);
+    } catch (JDBCException e) {
+      if (String.valueOf(e.getSQLState()).startsWith(INVALID_QUERY)) {
+        throw cannotReread(
+            "an entity whose table cannot be read: " + e.getSQLException().getMessage());
+      }
+      throw e.getSQLException();
     }
-    if (count >= MANY) {
-      askForAChoice(
-          "many entities",
-          "reread "
-              + count
-              + " entities while it held the lock, because the session had loaded them earlier");
-    }
-    return count > 0;
+    return !groups.isEmpty() || !collections.isEmpty();
   }
 
-  /** Puts back each replaced value that the work has changed, so that Hibernate saves it. */
-  void keepChanges() {
+  /** Fails if the work has changed a value that its entity no longer has, which would be lost. */
+  void requireNoLostChange() {
     for (Replaced each : replaced) {
       if (each.slot.get.get() == each.successor && !same(each.slot.type, each.copy, each.value)) {
-        each.slot.set.accept(each.value);
-        warn(each.slot.name, CONFLICT, null);
+        throw conflict(each.slot.name, each.slot.id, CONFLICT);
       }
-    }
-  }
-
-  /** An entity from a native query may have no table or column, so a first read can be undone. */
-  private void tryReload(EntityPersister mapping, List<Loaded> entities) throws SQLException {
-    Connection connection =
-        session.getJdbcCoordinator().getLogicalConnection().getPhysicalConnection();
-    Savepoint before = READABLE.contains(mapping) ? null : connection.setSavepoint();
-    try {
-      reload(connection, mapping, entities);
-      READABLE.add(mapping);
-    } catch (JDBCException e) {
-      if (before == null || !String.valueOf(e.getSQLState()).startsWith(INVALID_QUERY)) {
-        throw e.getSQLException();
-      }
-      connection.rollback(before);
-      warn(mapping.getEntityName(), "its table cannot be read", e);
-    } catch (RuntimeException e) { // An unusual mapping must not stop all sales.
-      warn(mapping.getEntityName(), "reloading it failed", e);
-    }
-    if (before != null) {
-      connection.releaseSavepoint(before);
     }
   }
 
   private Map<EntityPersister, List<Loaded>> loadedEntities() {
-    var context = session.getPersistenceContext();
-    context.forEachCollectionEntry(
-        (collection, entry) -> {
-          if (collection.wasInitialized() && collection.getRole() != null) {
-            warn(collection.getRole(), "collections are not reloaded", null);
-          }
-        },
-        false);
     Map<EntityPersister, List<Loaded>> groups = new LinkedHashMap<>();
-    for (var each : context.reentrantSafeEntityEntries()) {
+    for (var each : session.getPersistenceContext().reentrantSafeEntityEntries()) {
       EntityEntry entry = each.getValue();
       EntityPersister mapping = entry.getPersister();
-      // A reload would defeat the optimistic check.
-      boolean optimistic = mapping.isVersioned() || mapping.optimisticLockStyle().isAllOrDirty();
-      if (optimistic || !entry.isExistsInDatabase() || !Hibernate.isInitialized(each.getKey())) {
-        continue;
-      }
-      if (entry.getStatus() == Status.READ_ONLY) {
-        warn(mapping.getEntityName(), "it is read-only", null);
-      } else if (entry.getStatus() == Status.MANAGED && entry.getLoadedState() != null) {
+      boolean readable =
+          entry.getStatus() == Status.MANAGED || entry.getStatus() == Status.READ_ONLY;
+      if (readable && entry.isExistsInDatabase() && Hibernate.isInitialized(each.getKey())) {
+        // Hibernate keeps no copy of a read-only entity's values.
+        Object[] state =
+            Objects.requireNonNullElseGet(
+                entry.getLoadedState(), () -> mapping.getValues(each.getKey()));
         groups
             .computeIfAbsent(mapping, any -> new ArrayList<>())
-            .add(new Loaded(each.getKey(), entry.getId(), mapping, entry.getLoadedState()));
+            .add(new Loaded(each.getKey(), entry.getId(), mapping, state));
       }
     }
     return groups;
   }
 
-  private void reload(Connection connection, EntityPersister mapping, List<Loaded> entities) {
+  private void reload(EntityPersister mapping, List<Loaded> entities) {
+    Connection connection =
+        session.getJdbcCoordinator().getLogicalConnection().getPhysicalConnection();
     StoredRows rows = new StoredRows(session, mapping);
     rows.fetch(connection, entities.stream().map(Loaded::id).toList());
     for (Loaded loaded : entities) {
       Map<Integer, Object> row = rows.get(loaded.id);
-      if (row == null) {
-        // Detaching it would silently drop a write that now fails.
-        warn(mapping.getEntityName(), "its row has been deleted", null);
-        continue;
+      if (row == null) { // Detaching it would silently drop a later write.
+        throw conflict(mapping.getEntityName(), loaded.id, "its row has been deleted");
       }
       for (int index : rows.attributes) {
         if (LazyPropertyInitializer.UNFETCHED_PROPERTY.equals(loaded.state[index])) {
           continue;
         }
-        if (row.containsKey(index)) {
-          update(loaded, index, row.get(index));
-        } else {
-          warn(loaded.name(index), "this kind of mapping is not reloaded", null);
+        if (!row.containsKey(index)) {
+          throw cannotReread(loaded.name(index));
         }
+        update(loaded, index, row.get(index));
       }
     }
   }
@@ -189,19 +169,20 @@ final class EntityReloader {
     Slot slot =
         new Slot(
             loaded.name(index),
+            loaded.id,
             type,
             () -> loaded.mapping.getValue(loaded.entity, index),
             value -> loaded.mapping.setValue(loaded.entity, index, value));
+    EntityPersister mapping = loaded.mapping;
+    if (mapping.optimisticLockStyle().isAllOrDirty()
+        || mapping.isVersioned()
+            && mapping.getVersionMapping().getVersionAttribute().getStateArrayPosition() == index) {
+      throw conflict(mapping.getEntityName(), loaded.id, "another writer has stored a new version");
+    }
     if (!same(type, old, slot.get.get())) {
-      warn(slot.name, CONFLICT, null);
-      return;
+      throw conflict(slot.name, loaded.id, CONFLICT);
     }
     store(slot, stored);
-    askForAChoice(
-        slot.name,
-        "replaced the value of "
-            + slot.name
-            + " with the stored one, so a check of the old value would miss the change");
     loaded.state[index] = type.deepCopy(stored, session.getFactory());
   }
 
@@ -213,7 +194,7 @@ final class EntityReloader {
     if (slot.type instanceof ComponentType embedded && canBecome(current, stored)) {
       // The application may hold the embedded object, and change it later.
       for (int index = 0; index < embedded.getSubtypes().length; index++) {
-        store(part(slot.name, embedded, current, index), embedded.getPropertyValue(stored, index));
+        store(part(slot, embedded, current, index), embedded.getPropertyValue(stored, index));
       }
       slot.set.accept(current); // A getter may have returned a copy.
       return;
@@ -227,9 +208,10 @@ final class EntityReloader {
     slot.set.accept(stored);
   }
 
-  private static Slot part(String name, ComponentType embedded, Object owner, int index) {
+  private static Slot part(Slot whole, ComponentType embedded, Object owner, int index) {
     return new Slot(
-        name,
+        whole.name,
+        whole.id,
         embedded.getSubtypes()[index],
         () -> embedded.getPropertyValue(owner, index),
         value -> {
@@ -275,25 +257,19 @@ final class EntityReloader {
         : session.internalLoad(target.getAssociatedEntityName(), id, true, true);
   }
 
-  private void askForAChoice(String subject, String action) {
-    if (!chosen && WARNED.add(List.of(subject))) {
-      LOG.log(
-          Level.WARNING,
-          "a fenced transaction "
-              + action
-              + "; call withReread() on FencedTransactions to accept that, or withoutReread() to leave entities as they are");
-    }
+  private static RuntimeException conflict(String name, Object id, String reason) {
+    return new ObjectOptimisticLockingFailureException(
+        name,
+        id,
+        "%s with the id %s was loaded before the lock and is out of date, because %s; repeat the request, or load it only inside the work"
+            .formatted(name, id, reason),
+        null);
   }
 
-  private static void warn(String name, String reason, @Nullable Throwable cause) {
-    if (WARNED.add(List.of(name, reason))) {
-      LOG.log(
-          Level.WARNING,
-          name
-              + " was loaded before the lock and may miss the last holder's writes, because "
-              + reason
-              + "; if the work depends on it, load it only inside the fenced transaction",
-          cause);
-    }
+  private static RuntimeException cannotReread(String what) {
+    return new InvalidInputException(
+        "session",
+        "with " + what,
+        "without that entity, which withReread() cannot read again; load it only inside the work, or detach it, or use withoutReread()");
   }
 }

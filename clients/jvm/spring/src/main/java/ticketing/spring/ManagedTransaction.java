@@ -83,18 +83,22 @@ final class ManagedTransaction implements Fencing.Transaction {
   @Override
   public boolean rereadLoadedObjects() throws SQLException {
     if (FencedTransactions.HIBERNATE && reread != Reread.OFF) {
-      reloaders = OpenSessions.reloaders(reread == Reread.ON);
+      reloaders = OpenSessions.reloaders();
     }
     boolean read = false;
     for (EntityReloader reloader : reloaders) {
-      read |= reloader.run();
+      if (reread == Reread.ON) {
+        read |= reloader.run();
+      } else {
+        reloader.requireEmpty();
+      }
     }
     return read;
   }
 
-  void keepChanges() {
+  void requireNoLostChange() {
     for (EntityReloader reloader : reloaders) { // A method reference would need Hibernate.
-      reloader.keepChanges();
+      reloader.requireNoLostChange();
     }
   }
 

@@ -36,8 +36,8 @@ final class OpenSessions {
                         == ConnectionReleaseMode.ON_CLOSE);
   }
 
-  static List<EntityReloader> reloaders(boolean chosen) {
-    return find(true).stream().map(session -> new EntityReloader(session, chosen)).toList();
+  static List<EntityReloader> reloaders() {
+    return find(true).stream().map(EntityReloader::new).toList();
   }
 
   /** Hibernate flushes, and so calls entity listeners, after Spring's last callback. */

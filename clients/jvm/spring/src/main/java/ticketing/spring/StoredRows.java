@@ -4,6 +4,7 @@ import jakarta.persistence.EntityManager;
 import jakarta.persistence.Tuple;
 import jakarta.persistence.criteria.CriteriaBuilder;
 import jakarta.persistence.criteria.CriteriaQuery;
+import jakarta.persistence.criteria.JoinType;
 import jakarta.persistence.criteria.Path;
 import jakarta.persistence.criteria.Root;
 import java.sql.Blob;
@@ -21,7 +22,8 @@ import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.type.BasicType;
 import org.hibernate.type.ComponentType;
-import org.hibernate.type.ManyToOneType;
+import org.hibernate.type.EntityType;
+import org.hibernate.type.OneToOneType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
 
@@ -51,7 +53,7 @@ final class StoredRows {
             .toList();
     readable =
         attributes.stream()
-            .filter(index -> isValue(types[index]) || isForeignKey(types[index]))
+            .filter(index -> isValue(types[index]) || isReference(types[index]))
             .toList();
   }
 
@@ -95,7 +97,9 @@ final class StoredRows {
     }
     Map<Integer, Object> row = new HashMap<>();
     for (int index : readable) {
-      if (values.length == types.length && !types[index].isComponentType()) {
+      if (values.length == types.length
+          && !types[index].isComponentType()
+          && !(types[index] instanceof OneToOneType)) {
         row.put(index, values[index]);
       }
     }
@@ -108,9 +112,12 @@ final class StoredRows {
     Path<?> id = root.get(mapping.getIdentifierPropertyName());
     List<Path<?>> columns = new ArrayList<>(List.of(id));
     for (int index : readable) {
-      Path<?> column = root.get(mapping.getPropertyNames()[index]);
+      String name = mapping.getPropertyNames()[index];
+      // The other side of a one-to-one has the foreign key, if it exists.
+      Path<?> column =
+          types[index] instanceof OneToOneType ? root.join(name, JoinType.LEFT) : root.get(name);
       columns.add(
-          types[index] instanceof ManyToOneType reference
+          types[index] instanceof EntityType reference
               ? column.get(target(reference).getIdentifierPropertyName())
               : column);
     }
@@ -126,13 +133,13 @@ final class StoredRows {
         && !Clob.class.isAssignableFrom(type.getReturnedClass());
   }
 
-  private boolean isForeignKey(Type type) {
-    return type instanceof ManyToOneType reference
-        && reference.isReferenceToPrimaryKey()
+  private boolean isReference(Type type) {
+    return type instanceof EntityType reference
+        && (reference instanceof OneToOneType || reference.isReferenceToPrimaryKey())
         && !target(reference).getIdentifierType().isComponentType();
   }
 
-  private EntityPersister target(ManyToOneType reference) {
+  private EntityPersister target(EntityType reference) {
     return session
         .getFactory()
         .getMappingMetamodel()

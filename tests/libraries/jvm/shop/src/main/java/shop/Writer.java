@@ -49,7 +49,7 @@ public final class Writer {
       context.registerBean(DataSource.class, () -> pool);
       context.registerBean(JdbcTemplate.class, pool);
       context.registerBean(JdbcTransactionManager.class, pool);
-      context.register(FencingSettings.class, BoxOffice.class, TicketingAutoConfiguration.class);
+      context.register(BoxOffice.class, TicketingAutoConfiguration.class);
       context.refresh();
       return context.getBean(BoxOffice.class).sell(17, buyer) ? "wrote" : "declined";
     } catch (RuntimeException e) {

@@ -110,7 +110,7 @@ final class Database implements AutoCloseable {
     if (own != null) {
       fencing.runInTransaction(broker, request, own, work);
     } else if (manager == null) {
-      fencing.withCommitGuard().runInTransaction(broker, request, pool, work);
+      fencing.runInTransaction(broker, request, pool, work);
     } else {
       FencedTransactions fenced = new FencedTransactions(broker, manager, pool, fencing);
       if (reread != null) {

@@ -10,6 +10,8 @@ import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.time.Duration;
+import java.util.List;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -115,7 +117,9 @@ class JdbcTest extends OnADatabase {
   void aConnectionKeepsItsModeAndItsIdentity() throws Exception {
     try (Connection mine = DriverManager.getConnection(pool.getJdbcUrl())) {
       mine.setAutoCommit(false);
-      Fencing.DEFAULT.runInTransaction(broker, SEAT, mine, (db, ticket) -> assertEquals(mine, db));
+      Fencing.DEFAULT
+          .withoutCommitGuard()
+          .runInTransaction(broker, SEAT, mine, (db, ticket) -> assertEquals(mine, db));
       assertFalse(mine.getAutoCommit());
       mine.setReadOnly(true);
       SQLException error =
@@ -126,20 +130,69 @@ class JdbcTest extends OnADatabase {
     }
   }
 
+  @ParameterizedTest
+  @ValueSource(strings = {"", "SELECT 1", "TABLE missing", "throw"})
+  @Tag("pgpool")
+  void aCommitInSqlFailsTheSaleWithWhatIsStored(String next) {
+    Fencing.VoidWork<Exception> rest =
+        (db, ticket) -> {
+          execute(db, "COMMIT");
+          if ("throw".equals(next)) {
+            throw new ArithmeticException();
+          } else if (!next.isEmpty()) {
+            execute(db, SELL);
+            execute(db, next);
+          }
+        };
+    Exception error = assertThrows(SQLException.class, () -> sellAnd(rest));
+    assertTrue(error.getMessage().startsWith("the work has committed"), error.getMessage());
+    assertEquals(1, count("sales"));
+  }
+
   @Test
-  void workMayCommitWithoutTheGuardAndALaterErrorSaysSo() throws Exception {
-    sellAnd((db, ticket) -> db.commit());
+  void aRollbackOnSpringsConnectionFailsTheSale() {
+    JdbcTemplate db = new JdbcTemplate(pool);
+    var fenced = new FencedTransactions(broker, manager, pool, Fencing.DEFAULT);
     Exception error =
         assertThrows(
-            ArithmeticException.class,
-            () ->
-                sellAnd(
-                    (db, ticket) -> {
-                      db.commit();
-                      throw new ArithmeticException();
-                    }));
-    assertTrue(error.getSuppressed()[0].getMessage().contains("may be committed"));
-    assertEquals(2, count("sales"));
+            DataAccessException.class,
+            () -> fenced.run(SEAT, ticket -> List.of(SELL, "ROLLBACK", SELL).forEach(db::execute)));
+    assertTrue(error.getMessage().contains("has already ended"), error.getMessage());
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void aBorrowedConnectionAndItsStatementsEndWithTheWork() throws Exception {
+    try (Connection real = DriverManager.getConnection(pool.getJdbcUrl())) {
+      var keepsStatements = new SingleConnectionDataSource(real, true);
+      Statement late =
+          Fencing.DEFAULT.callInTransaction(
+              broker,
+              SEAT,
+              keepsStatements,
+              (db, ticket) -> {
+                Statement statement = db.createStatement();
+                assertEquals(db, statement.getConnection());
+                return statement;
+              });
+      assertEquals(
+          "08003", assertThrows(SQLException.class, () -> late.execute(SELL)).getSQLState());
+      late.close();
+      Connection kept =
+          Fencing.DEFAULT.callInTransaction(broker, SEAT, keepsStatements, (db, ticket) -> db);
+      assertEquals(
+          "08003", assertThrows(SQLException.class, () -> execute(kept, SELL)).getSQLState());
+    }
+    assertEquals(0, count("sales"));
+  }
+
+  @Test
+  void advanceHasTheLeaseAsItsIdleLimit() throws Exception {
+    try (Connection db = pool.getConnection()) {
+      db.setAutoCommit(false);
+      Fencing.DEFAULT.advance(db, new StubTicket(SEAT.withLease(Duration.ofSeconds(77)), 2));
+      assertEquals("77s", Database.execute(db, "SHOW idle_in_transaction_session_timeout"));
+    }
   }
 
   @Test
@@ -150,7 +203,7 @@ class JdbcTest extends OnADatabase {
           db.rollback(db.setSavepoint());
           assertThrows(SQLException.class, () -> db.setAutoCommit(true));
         };
-    Fencing guarded = Fencing.DEFAULT.withCommitGuard().withTable("public.ticketing_marks");
+    Fencing guarded = Fencing.DEFAULT.withTable("public.ticketing_marks");
     Exception error =
         assertThrows(SQLException.class, () -> guarded.runInTransaction(broker, SEAT, pool, work));
     assertTrue(error.getMessage().startsWith("cannot call setAutoCommit"), error.getMessage());

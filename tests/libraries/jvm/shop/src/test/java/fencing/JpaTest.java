@@ -1,9 +1,9 @@
 package fencing;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
 
 import fencing.Model.Box;
 import fencing.Model.Night;
@@ -21,12 +21,12 @@ import fencing.Model.Voucher;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
-import java.util.logging.Logger;
+import java.util.Set;
 import org.hibernate.SessionFactory;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.DataAccessException;
@@ -38,15 +38,13 @@ import org.springframework.transaction.TransactionTimedOutException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import ticketing.Fencing;
+import ticketing.InvalidInputException;
 import ticketing.Ticket;
 import ticketing.TicketException;
 import ticketing.spring.FencedTransactions;
 
 /** Each test is a request with open-in-view, which loads entities before it takes the lock. */
 class JpaTest extends OnADatabase {
-  private static final Logger LOG = Logger.getLogger("ticketing");
-
-  private final List<String> logged = new ArrayList<>();
   private final EntityManagerFactory factory = Model.open(pool, "create-only");
   private final FencedTransactions unchosen =
       new FencedTransactions(broker, new JpaTransactionManager(factory), pool, Fencing.DEFAULT);
@@ -56,11 +54,6 @@ class JpaTest extends OnADatabase {
 
   @BeforeEach
   void beginRequest() {
-    logged.clear();
-    LOG.setFilter(
-        entry ->
-            !entry.getMessage().matches(".*(before the lock|Reread).*")
-                || logged.add(entry.getMessage()));
     other.execute(
         """
         TRUNCATE seat, box, offer, stay, voucher CASCADE;
@@ -79,43 +72,26 @@ class JpaTest extends OnADatabase {
   void endRequest() {
     TransactionSynchronizationManager.unbindResource(factory);
     entities.close();
-    assertEquals(List.of(), logged);
   }
 
-  private void assertWarnedOnce(String name, String reason) throws InterruptedException {
-    fenced.run(SEAT, ticket -> {});
-    fenced.run(SEAT, ticket -> {});
-    assertEquals(1, logged.size(), logged.toString());
-    String warning = logged.remove(0);
-    assertTrue(warning.contains(name + " was loaded") && warning.contains(reason), warning);
-  }
-
-  private void assertAskedToChoose(String... subjects) {
-    assertEquals(subjects.length, logged.size(), logged.toString());
-    for (String subject : subjects) {
-      String warning = logged.remove(0);
-      assertTrue(warning.matches(".*" + subject + ".*withReread.*withoutReread.*"), warning);
-    }
+  private void assertConflict(String name, String reason) {
+    String message =
+        assertThrows(
+                OptimisticLockingFailureException.class, () -> fenced.run(SEAT, ticket -> fail()))
+            .getMessage();
+    assertTrue(message.contains(name + " with the id") && message.contains(reason), message);
   }
 
   @Test
-  void anUnchosenRereadWarnsOnceOfEachReplacedAttribute() throws Exception {
-    unchosen.run(SEAT, ticket -> {});
-    assertAskedToChoose();
-    for (String note : List.of("first", "second")) {
-      other.update("UPDATE seat SET note = ?, state = 'SOLD'", note);
-      unchosen.run(SEAT, ticket -> assertEquals(note, seat.note));
-    }
-    assertAskedToChoose("Seat.note", "Seat.state");
-  }
-
-  @Test
-  void anUnchosenRereadWarnsOnceOfALargeSession() throws Exception {
-    other.execute("INSERT INTO seat (dtype, id) SELECT 'Seat', generate_series(3, 200)");
-    entities.createQuery("FROM Seat", Seat.class).getResultList();
-    unchosen.run(SEAT, ticket -> {});
-    unchosen.run(SEAT, ticket -> {});
-    assertAskedToChoose("200 entities");
+  void aSessionWithEntitiesIsRefusedWithoutAChoice() throws Exception {
+    String message =
+        assertThrows(InvalidInputException.class, () -> unchosen.run(SEAT, ticket -> fail()))
+            .getMessage();
+    assertTrue(message.matches(".*Seat.*withReread.*withoutReread.*"), message);
+    entities.clear();
+    entities.getReference(Seat.class, 1); // It has no values yet.
+    unchosen.run(SEAT, ticket -> entities.find(Seat.class, 2).buyer = "b");
+    assertEquals(1, count("seat WHERE buyer = 'b'"));
   }
 
   @Test
@@ -134,20 +110,6 @@ class JpaTest extends OnADatabase {
               entities.refresh(seat);
               assertEquals(20, seat.price.cents);
             });
-  }
-
-  @Test
-  void aMergeAfterADeletedRowIsSavedAndRevivesNothing() throws Exception {
-    Stay deleted = entities.find(Stay.class, new Night(1, 2));
-    other.execute("DELETE FROM stay");
-    fenced.run(
-        SEAT,
-        ticket -> {
-          entities.merge(deleted);
-          entities.merge(seat).note = "mine";
-        });
-    assertEquals(List.of(0, 1), List.of(count("stay"), count("seat WHERE note = 'mine'")));
-    assertWarnedOnce("Stay", "deleted");
   }
 
   @Test
@@ -183,14 +145,17 @@ class JpaTest extends OnADatabase {
   }
 
   @Test
-  void anEntityWithoutATableDoesNotStopTheSale() throws Exception {
+  void anEntityWithoutATableIsRefusedUntilItIsDetached() throws Exception {
     other.execute("DROP TABLE report");
-    entities
-        .createNativeQuery("SELECT 1 AS id, count(*) AS sold FROM sale", Report.class)
-        .getResultList();
-    fenced.run(SEAT, ticket -> seat.buyer = "b");
+    var query = "SELECT 1 AS id, count(*) AS sold FROM sale";
+    entities.createNativeQuery(query, Report.class).getResultList();
+    String message =
+        assertThrows(InvalidInputException.class, () -> fenced.run(SEAT, ticket -> fail()))
+            .getMessage();
+    assertTrue(message.matches("(?s).*report.*detach.*"), message);
+    entities.detach(entities.createNativeQuery(query, Report.class).getSingleResult());
+    fenced.run(SEAT, ticket -> entities.find(Seat.class, 1).buyer = "b");
     assertEquals(1, count("seat WHERE buyer = 'b'"));
-    assertWarnedOnce("Report", "table");
   }
 
   @Test
@@ -204,13 +169,14 @@ class JpaTest extends OnADatabase {
   }
 
   @Test
-  void aChangeToAHeldListIsSavedWithAWarning() throws Exception {
+  void aChangeToAReplacedListIsAConflict() {
     loadSeatWith("tags = '{}'");
     List<String> tags = seat.tags;
     other.execute("UPDATE seat SET tags = '{theirs}'");
-    fenced.run(SEAT, ticket -> tags.add("mine"));
-    assertEquals(1, count("seat WHERE tags = '{mine}'"));
-    assertWarnedOnce("Seat.tags", "another writer");
+    assertThrows(
+        OptimisticLockingFailureException.class,
+        () -> fenced.run(SEAT, ticket -> tags.add("mine")));
+    assertEquals(2, count("seat WHERE tags = '{theirs}'"));
   }
 
   @Test
@@ -239,7 +205,7 @@ class JpaTest extends OnADatabase {
     other.execute("UPDATE seat SET box_id = 2");
     fenced.run(SEAT, ticket -> assertEquals(List.of(2, 2), List.of(seat.box.id, withProxy.box.id)));
     other.execute("UPDATE seat SET box_id = NULL");
-    fenced.run(SEAT, ticket -> assertNull(seat.box));
+    fenced.run(SEAT, ticket -> Assertions.assertNull(seat.box));
   }
 
   @Test
@@ -285,50 +251,101 @@ class JpaTest extends OnADatabase {
   }
 
   @Test
-  void aConflictingChangeIsKeptWithAWarning() throws Exception {
+  void aChangeToAStaleValueIsAConflict() {
     seat.note = "mine";
     other.execute("UPDATE seat SET note = 'theirs'");
-    assertWarnedOnce("Seat.note", "another writer");
-    assertEquals(1, count("seat WHERE note = 'mine'"));
+    assertConflict("Seat.note", "another writer");
+    assertEquals(0, count("seat WHERE note = 'mine'"));
   }
 
   @Test
-  void aLoadedCollectionStaysUsableWithAWarning() throws Exception {
+  void aChangedCollectionStaysUsable() throws Exception {
     List<Sale> sales = seat.sales;
     sales.get(0).note = "before";
     sales.add(new Sale());
     fenced.run(SEAT, ticket -> sales.add(new Sale()));
-    assertWarnedOnce("Seat.sales", "collections");
     assertEquals(List.of(3, 1), List.of(count("sale"), count("sale WHERE note = 'before'")));
   }
 
   @Test
-  void anInverseReferenceGetsAWarning() throws Exception {
-    entities.find(Voucher.class, 1);
-    assertWarnedOnce("Voucher.sale", "mapping");
+  void aHeldCollectionShowsTheLastHoldersRows() throws Exception {
+    List<Sale> sales = seat.sales;
+    assertEquals(1, sales.size());
+    other.execute("INSERT INTO sale (seat_id, note) VALUES (1, 'theirs')");
+    fenced.run(
+        SEAT,
+        ticket -> {
+          assertEquals(
+              List.of(2, 2), List.of(sales.size(), entities.find(Seat.class, 1).sales.size()));
+          sales.add(new Sale());
+        });
+    assertEquals(3, count("sale"));
   }
 
   @Test
-  void aReadOnlyEntityGetsAWarning() throws Exception {
-    entities.find(Offer.class, 1, Map.of("org.hibernate.readOnly", true));
-    assertWarnedOnce("Offer", "read-only");
+  void aRereadCollectionSavesOnlyTheWorksChanges() throws Exception {
+    other.execute(
+        "INSERT INTO seat_marks VALUES (1, 'old'), (1, 'kept'); INSERT INTO seat_prices (seat_id, kind, cents) VALUES (1, 'adult', 1)");
+    assertEquals(List.of(2, 1), List.of(seat.marks.size(), seat.prices.size()));
+    other.execute(
+        "UPDATE seat_marks SET mark = 'new' WHERE mark = 'old'; UPDATE seat_prices SET cents = 2");
+    fenced.run(
+        SEAT,
+        ticket -> {
+          assertEquals(
+              List.of(Set.of("new", "kept"), Map.of("adult", 2)),
+              List.of(Set.copyOf(seat.marks), Map.copyOf(seat.prices)));
+          seat.marks.add("mine");
+          seat.prices.put("child", 1);
+        });
+    seat.marks.remove("kept");
+    fenced.run(SEAT, ticket -> {});
+    assertEquals(
+        List.of("mine", "new"),
+        other.queryForList("SELECT mark FROM seat_marks ORDER BY 1", String.class));
+    assertEquals(
+        List.of(1, 2),
+        other.queryForList("SELECT cents FROM seat_prices ORDER BY 1", Integer.class));
   }
 
   @Test
-  void aDeletedRowGetsAWarningAndCannotBeSold() throws Exception {
+  void aChangeToAStaleCollectionIsAConflict() {
+    assertEquals(1, seat.sales.size());
+    seat.sales.add(new Sale());
+    other.execute("INSERT INTO sale (seat_id) VALUES (1)");
+    assertConflict("Seat.sales", "another writer");
+    assertEquals(2, count("sale"));
+  }
+
+  @Test
+  void theWorkSeesAnInverseReference() throws Exception {
+    Voucher voucher = entities.find(Voucher.class, 1);
+    fenced.run(SEAT, ticket -> Assertions.assertNull(voucher.sale));
+    other.execute("UPDATE sale SET voucher_id = 1, note = 'used'");
+    fenced.run(SEAT, ticket -> assertEquals("used", voucher.sale.note));
+  }
+
+  @Test
+  void theWorkSeesAReadOnlyEntity() throws Exception {
+    Offer offer = entities.find(Offer.class, 1, Map.of("org.hibernate.readOnly", true));
+    other.execute("UPDATE offer SET seat_id = 1");
+    fenced.run(SEAT, ticket -> assertEquals(seat, offer.seat));
+  }
+
+  @Test
+  void aDeletedRowIsAConflict() {
     other.execute("DELETE FROM sale; DELETE FROM seat");
-    assertWarnedOnce("Seat", "deleted");
-    assertThrows(
-        OptimisticLockingFailureException.class,
-        () -> fenced.run(SEAT, ticket -> seat.buyer = "b"));
+    assertConflict("Seat", "deleted");
   }
 
   @Test
-  void aVersionStillDetectsTheConflict() {
+  void aNewVersionIsAConflictEvenWithoutAWrite() throws Exception {
     Box box = entities.find(Box.class, 1);
-    other.execute("UPDATE box SET buyer = 'b', version = 1");
-    assertThrows(
-        OptimisticLockingFailureException.class, () -> fenced.run(SEAT, ticket -> box.buyer = "c"));
+    fenced.run(SEAT, ticket -> box.buyer = "a");
+    fenced.run(SEAT, ticket -> assertEquals(1, box.version));
+    other.execute("UPDATE box SET buyer = 'b', version = 2");
+    assertConflict("Box", "new version");
+    assertEquals(1, box.version);
   }
 
   @Test

@@ -2,7 +2,9 @@ package fencing;
 
 import jakarta.persistence.AttributeConverter;
 import jakarta.persistence.CascadeType;
+import jakarta.persistence.Column;
 import jakarta.persistence.Convert;
+import jakarta.persistence.ElementCollection;
 import jakarta.persistence.Embeddable;
 import jakarta.persistence.Embedded;
 import jakarta.persistence.Entity;
@@ -15,6 +17,7 @@ import jakarta.persistence.GenerationType;
 import jakarta.persistence.Id;
 import jakarta.persistence.IdClass;
 import jakarta.persistence.ManyToOne;
+import jakarta.persistence.MapKeyColumn;
 import jakarta.persistence.OneToMany;
 import jakarta.persistence.OneToOne;
 import jakarta.persistence.PostUpdate;
@@ -24,6 +27,7 @@ import java.io.Serializable;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import javax.sql.DataSource;
 import org.hibernate.annotations.Formula;
 import org.hibernate.annotations.JdbcTypeCode;
@@ -122,6 +126,15 @@ final class Model {
 
     @OneToMany(mappedBy = "seat", cascade = CascadeType.ALL)
     List<Sale> sales = new ArrayList<>();
+
+    @ElementCollection
+    @Column(name = "mark")
+    Set<String> marks;
+
+    @ElementCollection
+    @MapKeyColumn(name = "kind")
+    @Column(name = "cents")
+    Map<String, Integer> prices;
 
     @Transient Runnable listener = () -> {};
 

@@ -13,10 +13,7 @@ import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
-import java.util.ArrayList;
-import java.util.List;
 import java.util.Map;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
@@ -40,7 +37,6 @@ import ticketing.spring.FencedTransactions;
 /** Snapshots, session settings and silently ended transactions on MySQL and MariaDB. */
 @Tag("mysql")
 class MySqlTest extends OnADatabase {
-  private static final Logger LOG = Logger.getLogger("ticketing");
   private static final Fencing LIMITED = Fencing.DEFAULT.withIdleTimeout(Duration.ofSeconds(60));
   private static final String SELL = "UPDATE Report SET sold = sold + 1";
   private static final String SOLD = "SELECT sold FROM Report";
@@ -81,9 +77,7 @@ class MySqlTest extends OnADatabase {
   }
 
   @Test
-  void aWritersRereadLeavesNoSnapshotAndAReadersWarns() throws Exception {
-    List<String> logged = new ArrayList<>();
-    LOG.setFilter(entry -> logged.add(entry.getMessage()));
+  void aWritersRereadLeavesNoSnapshotAndAReadersIsRefused() throws Exception {
     FencedTransactions fenced = beginRequest(pool, Map.of());
     Report report = entities.find(Report.class, 1);
     sellElsewhere();
@@ -95,9 +89,17 @@ class MySqlTest extends OnADatabase {
           assertEquals(2, own.queryForObject(SOLD, Integer.class));
           assertEquals(0, count("ticketing_marks FOR UPDATE SKIP LOCKED"));
         });
-    assertEquals(0, logged.stream().filter(each -> each.contains("snapshot")).count());
-    fenced.run(LockRequest.reader("seat"), ticket -> assertEquals(2, report.sold));
-    assertEquals(1, logged.stream().filter(each -> each.contains("snapshot")).count());
+    LockRequest reader = LockRequest.reader("seat");
+    assertThrows(InvalidInputException.class, () -> fenced.run(reader, ticket -> fail()));
+    endRequest();
+    try (HikariDataSource committed = newPool()) {
+      committed.setTransactionIsolation("TRANSACTION_READ_COMMITTED");
+      FencedTransactions allowed = beginRequest(committed, Map.of());
+      Report old = entities.find(Report.class, 1);
+      sellElsewhere();
+      allowed.run(reader, ticket -> assertEquals(3, old.sold));
+      endRequest();
+    }
   }
 
   @Test

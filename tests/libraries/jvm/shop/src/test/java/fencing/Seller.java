@@ -12,6 +12,7 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
@@ -61,6 +62,7 @@ public final class Seller {
     String kind = error instanceof TicketException known ? known.kind() + " " : "";
     return kind
         + error
+        + Arrays.toString(error.getSuppressed())
         + (error.getCause() == null ? "" : ", caused by " + describe(error.getCause()));
   }
 
@@ -178,15 +180,16 @@ public final class Seller {
     @Override
     public void run() {
       try {
-        Fencing fencing =
-            options.get("idle_ms") == null
-                ? Fencing.DEFAULT
-                : Fencing.DEFAULT.withIdleTimeout(Duration.ofMillis(options.getInt("idle_ms")));
+        int idleMs = options.getInt("idle_ms", -1);
+        Fencing fencing = idleMs == 0 ? Fencing.DEFAULT.withoutIdleTimeout() : Fencing.DEFAULT;
+        if (idleMs > 0) {
+          fencing = fencing.withIdleTimeout(Duration.ofMillis(idleMs));
+        }
         database.sell(
             broker,
             fencing,
             (Boolean) options.get("reread"),
-            request().withLease(Duration.ofSeconds(250)),
+            request().withLease(Duration.ofMillis(options.getInt("lease_ms", 250_000))),
             this::work);
         say(Map.of("event", "ended"));
       } catch (TicketException e) {
