@@ -162,7 +162,7 @@ class Brokers:
             del self._open[entry]
 
     async def _recheck(self, entry: Entry) -> None:
-        """Repeat the handshake while the entry is needed, because nodes keep a removed token's sessions open."""
+        """Repeat the handshake while the entry is needed, because a 1.10 node keeps a removed token's sessions."""
         while True:
             await asyncio.sleep(self._limits.recheck_s)
             if not entry.requests and time.monotonic() - entry.used_s > self._limits.unused_s:

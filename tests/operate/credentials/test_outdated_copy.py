@@ -50,6 +50,7 @@ COMMANDS = (
     GROW,
     "cert add-ca",
     "cert renew",
+    "deploy monitoring",
     "config push",
 )
 

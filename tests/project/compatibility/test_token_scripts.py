@@ -83,4 +83,4 @@ async def test_a_script_adds_a_token_on_each_host_and_a_later_one_removes_others
 @pytest.mark.skipif(bool(RELEASE), reason="the release exits with 0")
 async def test_a_script_from_1_10_stops_at_its_first_command_and_names_the_option(hosts):
     done = ticketing(hosts[1][0], "token", "remove", NAMES[0], "--yes")
-    assert (done.status, "--files-only" in done.err) == (9, True), done
+    assert (done.status, "--files-only" in done.error) == (9, True), done
