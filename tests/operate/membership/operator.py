@@ -197,7 +197,7 @@ class Operator:
             (r"hint: (?:finish|resume) (?:it|the resize) with `ticketing (.*?)`", always, [r"\1 --yes"]),
             (r"hint: .*cancel (?:it )?with `ticketing (.*?)`", always, [r"\1"]),
             (r"hint: to begin again, run `ticketing (.*?)`", always, []),
-            (r"`ticketing config push --force`", always, ["config push --force"]),
+            (r"`ticketing config pull`", lambda _: self.ssh, ["config pull --yes", *again]),
             (
                 r"outdated node list|may be out of date|only `ticketing resize` changes it",
                 lambda _: self._once("push"),

@@ -228,6 +228,7 @@ class Site:
                 "operate.membership.form.time": clock,
                 "operate.membership.observe.clock_generation": lambda _statuses: self.clock_generation,
                 "operate.remote.ssh.inspect": self._inspect,
+                "operate.remote.ssh.read": self._read,
                 "operate.remote.ssh.write": self._push,
                 "config.edit.write_atomically": self._write,
                 "config.directory.journal.write_atomically": self._write,
@@ -271,6 +272,10 @@ class Site:
         digests = {n: digest(path.read_bytes() if (path := directory / n).exists() else None) for n in names}
         stored = self.hosts[name].disk if name in self.hosts else ()
         return RemoteFiles(digests, [*(path.name for path in directory.glob(f"{state}/*")), *stored])
+
+    def _read(self, target, names):
+        directory = self._directory(target)[1]
+        return {name: path.read_bytes() if (path := directory / name).exists() else None for name in names}
 
     def _push(self, target, files, expected):
         name, directory = self._directory(target)
