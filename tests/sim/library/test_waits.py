@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.sim.library.calls import Call
+from tests.sim.library.redials import Redials
 from tests.sim.library.waits import Waits
 from tests.sim.library.wire import Wire
 from tests.sim.world import MS, S, World
@@ -26,7 +27,9 @@ class Process:
         self.connect(**handshake)
 
     def connect(self, *, dial_ms=1, node_ms=1, stall_ms=0):
-        self.wire = Wire(self.world, "app", "socket", self.waits, lambda _: None)
+        self.wire = Wire(
+            self.world, "app", "socket", self.waits, Redials(self.world, pytest.fail), lambda _: None
+        )
         self.sleep(dial_ms)
         self.wire.read(b"banner\n")
         self.wire.sent(b"proof\n")
@@ -103,7 +106,9 @@ def test_a_stall_in_the_handshake_explains_nothing_later_unless_the_dial_was_slo
 def test_a_refusal_may_be_explained_on_a_session_that_opens_with_it(later_ms, allowed_ms):
     """Seed 106724: after a freeze, the library read the refusal, and then the first line of a slow handshake."""
     process = Process()
-    slow = Wire(process.world, "app", "slow", process.waits, lambda _: None)
+    slow = Wire(
+        process.world, "app", "slow", process.waits, Redials(process.world, pytest.fail), lambda _: None
+    )
     process.sleep(1000)
     slow.read(b"banner\n")
     slow.sent(b"proof\n")

@@ -286,7 +286,7 @@ class Workload:
                 await self._work(call, ticket)
 
     async def _once(self) -> None:
-        call = self._new_call("once", (JOB,), None, self._rng.choice((1, 3)), confirms=False)
+        call = self._new_call("once", (JOB,), None, self._rng.choice((1, 3)))
 
         async def job(ticket: Ticket) -> None:
             self._scenario.holders.ran_once(call, JOB_HOLD_S * S)

@@ -100,6 +100,14 @@ MUTANTS = (
         "every broker works again",
     ),
     _mutant(
+        "library-redials-slowly",
+        "ticketing/client/net/redial.py",
+        "FAST_PAUSE_S = 0.05",
+        "FAST_PAUSE_S = 1.0",
+        "behind a load balancer, the search for a new leader is 20 times slower",
+        "a redial is on time",
+    ),
+    _mutant(
         "library-settles-a-cancelled-call",
         "ticketing/client/net/requests.py",
         "        if not self.future.done():\n            self.future.set_result(outcome)\n",
