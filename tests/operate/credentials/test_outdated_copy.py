@@ -173,6 +173,21 @@ def test_finish_fails_for_a_rotation_that_another_copy_began(hosts, rotate):
     assert "finish it where it began" in hosts.output
 
 
+@pytest.mark.parametrize("rotate", ["token rotate", "token rotate --name leaked", "cert rotate --ca"])
+def test_own_paused_rotation_outlives_a_pull(hosts, rotate):
+    hosts.run(rotate)
+    miss(hosts, "token add --name team")
+    hosts.run("config pull --yes")
+    assert hosts.run(f"{rotate} --finish")["state"] == "done"
+
+
+def test_pull_keeps_the_key_of_a_ca_that_another_copy_has_put_to_use(hosts):
+    hosts.run("cert rotate --ca")
+    miss(hosts, "cert rotate --ca --finish")
+    hosts.run("config pull --yes")
+    hosts.run("cert renew")
+
+
 @pytest.mark.parametrize("standalone", [False, True])
 def test_repeated_addition_does_not_pass_for_an_interrupted_one(make_hosts, standalone):
     hosts = make_hosts("ssh", nodes=1 if standalone else 3)

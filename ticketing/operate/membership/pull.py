@@ -12,6 +12,7 @@ from typing import NamedTuple
 from ticketing.advice import Prose, cmd, prose_of
 from ticketing.config.credentials.exports import prepare_exports, remove_export
 from ticketing.config.credentials.named_files import name_of_secret, token_names
+from ticketing.config.credentials.revisions import credentials_of
 from ticketing.config.credentials.secret_files import (
     USER_FILES,
     secrets_of,
@@ -19,7 +20,7 @@ from ticketing.config.credentials.secret_files import (
     use_token,
     user_file,
 )
-from ticketing.config.directory.cluster import ClusterDirectory, PushHistory, TokenChanges
+from ticketing.config.directory.cluster import ClusterDirectory, PushHistory
 from ticketing.config.directory.journal import Changes, digest
 from ticketing.config.external import is_external
 from ticketing.config.load import LoadedNode, files_by_key, load_node
@@ -88,13 +89,12 @@ def pull(cluster: ClusterDirectory, *, yes: bool) -> Pulled:
         history = cluster.operations.pushes.setdefault(name, PushHistory())
         history.add(map(digest, copy.files.values()))
         history.installed = True
-    if differing:  # These notes describe the files that go.
-        cluster.token_changes, cluster.operations.rotations = TokenChanges(), {}
     for parent in sorted({parent for path in differing for parent in path.parents if not is_dir(parent)}):
         parent.mkdir(mode=0o700)
         give_folder_to_owner(parent, cluster.root)
     cluster.commit((list_changes(cluster, nodes, []) if relisted else {}) | files)
     current = load_node(homes[source])
+    _drop_overtaken_rotations(cluster, current)
     _follow(cluster, current, [name for name in missing if name not in copies], names)
     if current.settings.tls and current.tls.ca.resolve() in {path.resolve() for path in differing}:
         _follow_ca(cluster, current)
@@ -187,15 +187,27 @@ def _follow(
         cluster.commit(remove_export(cluster, name))
 
 
+def _drop_overtaken_rotations(cluster: ClusterDirectory, current: LoadedNode) -> None:
+    """Keep only the rotations whose new credential the hosts have, so that `--finish` can still finish those."""
+    present = {
+        part for entries in credentials_of(current).values() for each in entries for part in each.split(":")
+    }
+    rotations = cluster.operations.rotations
+    cluster.operations.rotations = {key: each for key, each in rotations.items() if each.new in present}
+
+
 def _follow_ca(cluster: ClusterDirectory, current: LoadedNode) -> None:
     """Trust what the nodes trust, and set aside each CA key that no longer signs for them."""
-    from ticketing.config.credentials.ca_files import CA_BUNDLE
+    from ticketing.config.credentials.ca_files import CA_BUNDLE, next_ca
     from ticketing.config.credentials.certificate_files import is_issued_by, signing_ca
 
     cluster.commit({cluster.root / CA_BUNDLE: read_bytes(current.tls.ca)})
     if current.external_certificate:
         return
     folder = cluster.root / CA_FOLDER
+    if (added := next_ca(cluster.root)) and is_issued_by(current, added):
+        # Another copy has continued the rotation that this one began.
+        cluster.commit({folder / "ca.key": added.key, folder / "next.key": None, folder / "next.pem": None})
     stale = [folder / name for name in ("next.key", "next.pem")]
     try:
         signs = is_issued_by(current, signing_ca(cluster.root))
