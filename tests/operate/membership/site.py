@@ -13,6 +13,7 @@ import json
 import shutil
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -227,6 +228,8 @@ class Site:
                 "operate.membership.driver.time": clock,
                 "operate.membership.form.time": clock,
                 "operate.membership.observe.clock_generation": lambda _statuses: self.clock_generation,
+                # The simulated world serves one request at a time.
+                "operate.credentials.survey.ThreadPoolExecutor": functools.partial(ThreadPoolExecutor, 1),
                 "operate.remote.ssh.inspect": self._inspect,
                 "operate.remote.ssh.read": self._read,
                 "operate.remote.ssh.write": self._push,

@@ -151,6 +151,7 @@ def serving(directory):
         site.installed(),
         mock.patch("ticketing.operate.polling.time", clock),
         mock.patch("ticketing.config.node_settings.load_node", load_node),  # The site's cache takes no draft.
+        mock.patch("ticketing.operate.settings.load_node", load_node),
     ):
         assert site.run("config push") == 0
         for number, name in enumerate(HOSTS, 1):

@@ -40,7 +40,7 @@ def permissions(path):
 
 
 def test_first_push_creates_private_files_for_the_service_user(remote):
-    assert inspect(TARGET, FILES, "state") == (dict.fromkeys(FILES, "absent"), [], (0, ""))
+    assert inspect(TARGET, FILES, "state") == (dict.fromkeys(FILES, "absent"), [], 0)
     assert not remote.exists()
     write(TARGET, FILES, {})
     assert contents(remote) == FILES
@@ -55,8 +55,8 @@ def test_first_push_creates_private_files_for_the_service_user(remote):
         (remote / "node.toml").write_bytes(text.encode())
         assert inspect(TARGET, FILES, "state")[1:] == (["permit.json"], 17)
     (remote / "empty").touch()
-    assert read(TARGET, ["tls/node.key", "none", "empty"]) == {
-        "tls/node.key": FILES["tls/node.key"],
+    assert read(TARGET, ["tls/-a key", "none", "empty"]) == {
+        "tls/-a key": FILES["tls/-a key"],
         "none": None,
         "empty": b"",
     }
@@ -113,12 +113,12 @@ def test_sudo(remote):
 
 
 def test_external_certificate_is_read_as_the_service_user(remote):
-    request = Request("node-1", ("a.example",), Pair("tls/node.pem", "tls/node.key"), b"")
+    request = Request("node-1", ("a.example",), Pair("tls/node.pem", "tls/-a key"), b"")
     make_folders(request, TARGET)
     assert permissions(remote / "tls") == (SERVICE_UID, SERVICE_UID, 0o700)
     cannot = f"the user ticketing cannot read {TARGET.directory}/tls"
     assert remote_problem(request, TARGET) == f"{cannot}/node.pem: No such file or directory"
     (remote / "tls/node.pem").touch()
     (remote / "tls/node.pem").chmod(0o644)
-    (remote / "tls/node.key").touch(0o600)
+    (remote / "tls/-a key").touch(0o600)
     assert remote_problem(request, TARGET) == f"{cannot}/node.key: Permission denied"
