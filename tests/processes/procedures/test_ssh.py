@@ -113,12 +113,12 @@ def test_sudo(remote):
 
 
 def test_external_certificate_is_read_as_the_service_user(remote):
-    request = Request("node-1", ("a.example",), Pair("tls/node.pem", "tls/-a key"), b"")
+    request = Request("node-1", ("a.example",), Pair("tls/node.pem", "tls/node.key"), b"")
     make_folders(request, TARGET)
     assert permissions(remote / "tls") == (SERVICE_UID, SERVICE_UID, 0o700)
     cannot = f"the user ticketing cannot read {TARGET.directory}/tls"
     assert remote_problem(request, TARGET) == f"{cannot}/node.pem: No such file or directory"
     (remote / "tls/node.pem").touch()
     (remote / "tls/node.pem").chmod(0o644)
-    (remote / "tls/-a key").touch(0o600)
+    (remote / "tls/node.key").touch(0o600)
     assert remote_problem(request, TARGET) == f"{cannot}/node.key: Permission denied"
