@@ -160,7 +160,7 @@ async def over_http(port: int, token: str) -> AsyncIterator[Sell]:
             grant = await client.post("/v1/acquire", key=key, wait=wait_s, lease=LEASE_S, **options)
             await asyncio.sleep(hold_s)
             await client.post("/v1/release", key=key, token=grant["token"])
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return "unavailable"
         except HttpError as error:
             idle.append(client)

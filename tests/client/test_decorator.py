@@ -118,7 +118,7 @@ async def test_every_kind_of_callable_holds_the_lock(threaded, broker):
 def test_annotation_may_name_a_class_that_is_not_defined_yet(broker):
     class Account:
         @broker.lock("account/{number}")
-        def merge(self, number: int, other: Account) -> Account:  # noqa: F821
+        def merge(self, number: int, other: Account) -> Account:
             return other
 
     assert Account().merge(1, None) is None

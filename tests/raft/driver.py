@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import TypeVar
 
 from tests.raft.invariants import Witness
 from ticketing.raft.core import Raft
@@ -39,8 +38,6 @@ from ticketing.units import MS
 A, B, C, D, E = (Member(number, 1000 + number) for number in range(1, 6))
 THREE = Configuration((A, B, C))
 FIVE = Configuration((A, B, C, D, E))
-
-M = TypeVar("M")
 
 
 def commands(*terms: int, age_us: int = 0) -> list[WireEntry]:
@@ -223,6 +220,6 @@ def leader(
     return driver
 
 
-def only(kind: type[M], messages: Sequence[tuple[Member, Message]]) -> list[tuple[Member, M]]:
+def only[M](kind: type[M], messages: Sequence[tuple[Member, Message]]) -> list[tuple[Member, M]]:
     """The messages of one kind."""
     return [(member, message) for member, message in messages if isinstance(message, kind)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -17,8 +16,8 @@ from ticketing.units import MS
 INDENT = "    "
 """Indented lines are transcript, and all others are script."""
 
-Options: TypeAlias = dict[str, str]
-Command: TypeAlias = Callable[[ScriptedCluster, list[str], Options], None]
+type Options = dict[str, str]
+type Command = Callable[[ScriptedCluster, list[str], Options], None]
 
 
 def play(text: str) -> str:

@@ -222,7 +222,7 @@ class ServerSession(asyncio.Protocol):
         with self._transport.get_extra_info("socket").dup() as sock:
             try:
                 data = sock.recv(256 * 1024, socket.MSG_DONTWAIT)
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return
         if data:
             self.data_received(data)

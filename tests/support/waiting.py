@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _UNNAMED = "the condition holds"
 
@@ -29,7 +26,7 @@ def _attempts(within_s: float, step_s: float) -> Iterator[Callable[[], float]]:
     yield lambda: 0
 
 
-def until_sync(
+def until_sync[T](
     probe: Callable[[], T | None], what: str = _UNNAMED, within_s: float = 60.0, step_s: float = 0.02
 ) -> T:
     """Block until `probe` returns a true value, and return that."""
@@ -40,7 +37,7 @@ def until_sync(
     raise AssertionError(f"not within {within_s:g} s: {what}")
 
 
-async def until_async(
+async def until_async[T](
     probe: Callable[[], Awaitable[T | None]], what: str, within_s: float = 15.0, step_s: float = 0.01
 ) -> T:
     """Wait until the async `probe` returns a true value, and return that."""
@@ -51,7 +48,9 @@ async def until_async(
     raise AssertionError(f"not within {within_s:g} s: {what}")
 
 
-async def until(probe: Callable[[], T | None], what: str, within_s: float = 15.0, step_s: float = 0.01) -> T:
+async def until[T](
+    probe: Callable[[], T | None], what: str, within_s: float = 15.0, step_s: float = 0.01
+) -> T:
     """Like `until_async`, for a plain function."""
 
     async def async_probe() -> T | None:
@@ -65,7 +64,7 @@ async def soon(condition: Callable[[], object]) -> None:
     await until(condition, _UNNAMED, within_s=10, step_s=0.001)
 
 
-async def eventually(read: Callable[[], Awaitable[T]], expected: T) -> None:
+async def eventually[T](read: Callable[[], Awaitable[T]], expected: T) -> None:
     """Wait until `read` returns `expected`. A failure shows the last value."""
     for pause_s in _attempts(60, 0.02):
         if (found := await read()) == expected:

@@ -14,7 +14,7 @@ import time
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ticketing.admin.port_forward import forwarded_port, is_forwarded
 from ticketing.inputs.addresses import is_name
@@ -22,7 +22,6 @@ from ticketing.inputs.addresses import is_name
 if TYPE_CHECKING:
     from ticketing.client.net.resolver import Resolver, SocketAddress
 
-T = TypeVar("T")
 
 NEXT_ADDRESS_S = 0.25
 """A name's next address is tried after this long, so that a dead IPv6 route costs little (RFC 8305)."""
@@ -46,7 +45,7 @@ async def prepare(host: str) -> None:
         await resolve(host)
 
 
-def run_blocking(lookups: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](lookups: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, but this thread may already run an event loop, as in an application's async test."""
     try:
         asyncio.get_running_loop()

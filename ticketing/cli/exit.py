@@ -17,7 +17,7 @@ def run_command(command: Callable[[Invocation], int], invocation: Invocation) ->
     lines_before = output.lines_written
     try:
         return command(invocation)
-    except (output.OutputClosed, BrokenPipeError):
+    except output.OutputClosed, BrokenPipeError:
         return ExitCode.READER_GONE
     except Exception as error:
         if invocation.debug:

@@ -595,7 +595,7 @@ class TicketBroker:
         work = partial(inspection.inspect, arguments.key_bytes(key), 0)
         return self._get_runtime(None).call_sync(work)
 
-    async def watch(self, key: str, *, since: int | None = None) -> AsyncGenerator[KeyState, None]:
+    async def watch(self, key: str, *, since: int | None = None) -> AsyncGenerator[KeyState]:
         """Yield the state of a key, and again whenever its holders have changed. A slow reader skips to the newest.
 
         It waits through outages and leader changes. Other errors are those of `inspect`.
@@ -612,7 +612,7 @@ class TicketBroker:
             version = state.version
             yield state
 
-    def watch_sync(self, key: str, *, since: int | None = None) -> Generator[KeyState, None, None]:
+    def watch_sync(self, key: str, *, since: int | None = None) -> Generator[KeyState]:
         """Blocking form of `watch`."""
         raw, version = arguments.key_bytes(key), arguments.version(since)
         while True:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, Generic, NamedTuple, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, NamedTuple, NoReturn, ParamSpec, TypeVar, overload
 
 from ticketing.client.blocks.decorator import (
     Key,
@@ -31,7 +31,7 @@ _RELEASE_FAILED = "the job has finished, but its release failed: %s"
 """Only logged, because an error would make a task queue run the job again."""
 
 
-class OnceResult(NamedTuple, Generic[T]):
+class OnceResult[T](NamedTuple):
     """Whether `Once.run` ran its work. It is true after a run, and JSON stores it as `[ran, value]`."""
 
     ran: bool

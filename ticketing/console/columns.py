@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
-from typing import NamedTuple, TypeVar
-
-_Column = TypeVar("_Column", bound=Hashable)
+from typing import NamedTuple
 
 
 class Span(NamedTuple):
@@ -19,16 +17,16 @@ class Span(NamedTuple):
     """Spare width goes to the columns in turn, this many cells at a time. With 0, it goes to the narrowest."""
 
 
-def overflow(widths: Mapping[_Column, int], width: int, gap: int) -> int:
+def overflow[Column: Hashable](widths: Mapping[Column, int], width: int, gap: int) -> int:
     """Return by how many cells the columns and the gaps between them exceed `width`. Spare width is negative."""
     return sum(widths.values()) + gap * (len(widths) - 1) - width
 
 
-def fit_columns(spans: Mapping[_Column, Span], width: int, gap: int) -> dict[_Column, int]:
+def fit_columns[Column: Hashable](spans: Mapping[Column, Span], width: int, gap: int) -> dict[Column, int]:
     """Return the columns to show, in order, with their widths. They overflow if those of rank 0 alone do."""
     widths = {column: span.least for column, span in spans.items()}
 
-    def turn(column: _Column) -> int:
+    def turn(column: Column) -> int:
         span = spans[column]
         return (widths[column] - span.least) // span.share if span.share else widths[column]
 

@@ -141,7 +141,7 @@ def shown_path(path: Path) -> Path:
 def _on_terminal() -> bool:
     try:
         return sys.stderr.isatty()
-    except (AttributeError, ValueError):  # The stream is missing or closed.
+    except AttributeError, ValueError:  # The stream is missing or closed.
         return False
 
 

@@ -39,7 +39,7 @@ class Ownership:
             # Nobody is left to start another process while we are alone, so one look holds until the next Ctrl-Z.
             if self._checked is None or self._checked[0] != suspensions:
                 self._checked = suspensions, _has_only_our_ancestors(terminal)
-        except (OSError, ValueError):  # It is not our controlling terminal, or has hung up.
+        except OSError, ValueError:  # It is not our controlling terminal, or has hung up.
             return False
         return self._checked[1]
 
@@ -112,5 +112,5 @@ def parents_from_ps(terminal: int) -> dict[int, int]:
             command, capture_output=True, check=True, timeout=_PS_WAIT_S, start_new_session=True
         )
         return {int(pid): int(parent) for pid, parent in map(bytes.split, listing.stdout.splitlines())}
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return {}

@@ -47,7 +47,7 @@ async def read_body(request: web.BaseRequest, model: type, timeout_s: float) -> 
         return msgspec.json.decode(data, type=model)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ProblemError(Problem.INVALID_INPUT, f"{error!s:.200}; see /openapi.json") from None
-    except (HttpProcessingError, web.RequestPayloadError, ConnectionError):
+    except HttpProcessingError, web.RequestPayloadError, ConnectionError:
         raise ProblemError(Problem.INVALID_INPUT, "the body is incomplete or badly chunked") from None
     except TimeoutError:
         raise ProblemError(Problem.TOO_SLOW, f"send the whole body within {timeout_s:g} s") from None

@@ -12,7 +12,7 @@ def is_journal(stream: TextIO) -> bool:
     """Return whether a stream leads to the journal. A child with a redirected stream inherits the variable too."""
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 

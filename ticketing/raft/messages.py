@@ -7,13 +7,13 @@ be mistaken for a term that some member has reached.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
 from ticketing.raft.types import ConfigurationChange
 
-Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+type Natural = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class WireEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -117,7 +117,7 @@ class StaleTerm(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
     term: Natural
 
 
-Message: TypeAlias = (
+type Message = (
     PreVoteRequest
     | PreVoteAnswer
     | VoteRequest

@@ -120,7 +120,7 @@ def _first(parts: Iterator[bytes]) -> _Stop:
         raise CannotResumeError(_DAMAGED) from None
 
 
-def _parts(path: Path) -> Generator[bytes, None, None]:
+def _parts(path: Path) -> Generator[bytes]:
     with path.open("rb") as file:
         size = os.fstat(file.fileno()).st_size
         while head := file.read(_PART.size):

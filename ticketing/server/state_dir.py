@@ -12,7 +12,7 @@ import time
 import zlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -33,8 +33,6 @@ from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server import seal
 from ticketing.server.boot import boot_identity
 from ticketing.server.host import HOST_ID, hardware_identity, host_identity, shared_file_system
-
-_T = TypeVar("_T")
 
 LOCK = "lock"
 
@@ -163,7 +161,7 @@ def _read_command(path: Path) -> OperatorCommand | None:
     return command
 
 
-def _read(path: Path, model: type[_T]) -> _T | None:
+def _read[T](path: Path, model: type[T]) -> T | None:
     try:
         with path.open("rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
@@ -363,7 +361,7 @@ class LeaseFile:
             # (None, 0) stands for a file that names no seal, as version 0.2 wrote it.
             same_seal = (None, 0) in seals or (None, seal.changed_ns(self._folder)) in seals
             interrupted = allow_unfinished and seal.born_after(self._folder, statuses[0].st_ctime_ns)
-        except (OSError, StateError):
+        except OSError, StateError:
             return False
         return untouched and (same_seal or interrupted)
 
@@ -387,7 +385,7 @@ class LeaseFile:
             if file is None or zlib.crc32(file.content) != file.crc32:
                 return None
             return msgspec.json.decode(file.content, type=_StoredBound)
-        except (StateError, msgspec.DecodeError):
+        except StateError, msgspec.DecodeError:
             return None
 
     def write(

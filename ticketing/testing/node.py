@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from ticketing.client import TicketBroker, TicketError
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
@@ -17,7 +17,6 @@ from ticketing.inputs.problems import ConfigError
 if TYPE_CHECKING:
     from ticketing.operate.local.cluster import DevCluster
 
-T = TypeVar("T")
 
 VARIABLE = "TICKETING_TEST_CONFIG"
 _USE_VARIABLE = f"set {VARIABLE} to the client.toml of a running node (see docs/guides/testing.md)"
@@ -192,7 +191,7 @@ def _read(config: str) -> Access:
     return find_access(ConnectionFlags(config=config), {}, Path.cwd())
 
 
-def _off_loop(call: Callable[[], T]) -> T:
+def _off_loop[T](call: Callable[[], T]) -> T:
     # A broker refuses blocking calls on the thread of an event loop, as in an async test.
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(call).result()

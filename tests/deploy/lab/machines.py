@@ -200,7 +200,7 @@ def _is_init(pid):
     """Process ids wrap around, so the first process of a machine need not have the lowest one."""
     try:
         return bool(re.search(r"(?m)^NSpid:.*\t1$", Path(f"/proc/{pid}/status").read_text()))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

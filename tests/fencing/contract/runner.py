@@ -67,7 +67,7 @@ class QuickContract:
     def old_worker(cls):
         try:
             source = checkout(LAST_RELEASE)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             missing("this test needs the git history")
         command = [sys.executable, "-P", Path(__file__).with_name("old_worker.py")]
         with ProcessSeller(command, env=os.environ | {"PYTHONPATH": str(source)}) as worker:

@@ -32,7 +32,7 @@ def sample(file, contains="", text=None):
 def old_sample(file, contains=""):
     try:
         text = subprocess.check_output(["git", "show", f"{_RELEASE_1_6}:{file}"], cwd=PROJECT, text=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         missing("this test needs git and the project's history")
     return sample(file, contains, text)
 

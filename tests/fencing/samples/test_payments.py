@@ -44,7 +44,7 @@ def test_only_the_seats_owner_pays(search, store, rival):
             return shop["sweep"]()
         try:
             return order, shop["buy"](17, order)
-        except (TicketError, psycopg.Error):  # The buyer gets 503, and repeats the request.
+        except TicketError, psycopg.Error:  # The buyer gets 503, and repeats the request.
             answer = order, shop["buy"](17, order)
             if provider.money(order) == ["reserved"]:  # The failed block had the payment's id.
                 shop["finish"](17, order, "paid", provider.webhooks[0].payment)

@@ -48,7 +48,7 @@ def test_the_first_sale(search, postgresql):
         holder.begin()
         try:
             return WROTE if sell(SEAT[holder.name], holder.name) else DECLINED
-        except (TicketError, psycopg.Error):
+        except TicketError, psycopg.Error:
             return FAILED
 
     search(
@@ -69,7 +69,7 @@ def test_the_cart(search, postgresql):
                 await sell([SEAT[holder.name]], holder.name)
             except LookupError:
                 return DECLINED
-            except (TicketError, psycopg.Error):
+            except TicketError, psycopg.Error:
                 return FAILED
             return WROTE
 
@@ -90,7 +90,7 @@ def test_sqlalchemy(search, postgresql):
         holder.begin()
         try:
             holder.execute(source, engine=engine, broker=holder.broker())
-        except (TicketError, DBAPIError):
+        except TicketError, DBAPIError:
             return FAILED
         return WROTE
 
@@ -105,7 +105,7 @@ def test_asyncio(search, postgresql):
             holder.begin()
             try:
                 await holder.execute(source, pool=pool, broker=holder.broker())
-            except (TicketError, psycopg.Error):
+            except TicketError, psycopg.Error:
                 return FAILED
             return WROTE
 
@@ -156,7 +156,7 @@ def test_a_nightly_job(search, postgresql):
         holder.begin()
         try:
             scheduler.get_jobs()[0].func()
-        except (TicketError, StaleTokenError, psycopg.Error):
+        except TicketError, StaleTokenError, psycopg.Error:
             if not holder.printed:  # `once` also reports a lost lease after the work has committed.
                 return FAILED
         return WROTE if holder.printed == ["charged"] else DECLINED

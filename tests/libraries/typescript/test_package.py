@@ -320,7 +320,7 @@ def last_release(project):
     ]
     try:
         content = subprocess.check_output(command, cwd=PROJECT, timeout=30)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         missing("this test needs git and the project's history")
     with zipfile.ZipFile(io.BytesIO(content)) as archive:
         archive.extractall(project / "released")

@@ -62,7 +62,7 @@ def main() -> int:
     )
     try:
         report = asyncio.run(_interruptible(options))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         print(f"interrupted; logs are in {folder}", file=sys.stderr)
         return INTERRUPTED
     if base is not None and not report.noteworthy:

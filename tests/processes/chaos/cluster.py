@@ -130,7 +130,7 @@ class ChaosCluster:
             async with self._http.post(f"https://{machine.address}:7225{path}", json=body) as response:
                 await response.read()
                 return response.status
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return 0
 
     # --- status
@@ -165,7 +165,7 @@ class ChaosCluster:
         try:
             async with self._http.get(f"https://{machine.address}:7225/v1/status") as response:
                 return json.loads(await response.read()) if response.status == 200 else None
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return None
 
     async def until(self, ready: Callable[[ClusterView], bool], within_s: float) -> bool:

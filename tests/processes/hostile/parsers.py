@@ -168,7 +168,7 @@ def _decoded(decode: Callable[[bytes], object]) -> Callable[[bytes], None]:
 def lock_entries(data: bytes) -> None:
     try:
         decode_commands(data)
-    except (UnknownEntry, RecursionError):
+    except UnknownEntry, RecursionError:
         return
 
 
@@ -178,7 +178,7 @@ def lock_slices(data: bytes) -> None:
         loader = SnapshotLoader(header, 1_000, 1_000)
         loader.feed(data)
         loader.finish()
-    except (BadSnapshot, RecursionError):
+    except BadSnapshot, RecursionError:
         return
 
 

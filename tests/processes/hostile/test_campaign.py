@@ -44,7 +44,7 @@ def campaign(tmp_path_factory: pytest.TempPathFactory) -> Campaign:
 
     async def all_of_them() -> list[tuple[list[CaseResult], str]]:
         folders = [tmp_path_factory.mktemp("hostile") for _ in ALL_FLAVOURS]
-        return await asyncio.gather(*map(one, ALL_FLAVOURS, folders))
+        return await asyncio.gather(*map(one, ALL_FLAVOURS, folders, strict=False))
 
     done = asyncio.run(all_of_them())
     return Campaign(

@@ -106,7 +106,7 @@ def can_update_keys() -> bool:
     """Return whether ctypes can reach a shared OpenSSL with TLS 1.3."""
     try:
         return ssl.HAS_TLSv1_3 and hasattr(_openssl(), "SSL_key_update")
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return False
 
 

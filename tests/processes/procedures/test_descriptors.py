@@ -48,7 +48,7 @@ async def try_connect(node: NodeProcess) -> WireSession | None:
     """Open a session, or return None if the node rejects it."""
     try:
         return await WireSession.open(node.client, node.client_token)
-    except (SessionClosedError, ConnectionResetError, TimeoutError):
+    except SessionClosedError, ConnectionResetError, TimeoutError:
         return None
 
 

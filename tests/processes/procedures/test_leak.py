@@ -105,7 +105,7 @@ class Site:
         tls.load_cert_chain(files.certificate, files.key)
         try:
             await self.connect(self.nodes[host].peer, tls)
-        except (ssl.SSLError, ConnectionResetError):
+        except ssl.SSLError, ConnectionResetError:
             return False
         return True
 

@@ -59,7 +59,7 @@ async def test_a_last_save_after_an_ended_wait_is_a_failure(node, broker, saves,
     async def work(_ticket):
         try:
             await broker.lock("batch").acquire()
-        except (TicketError, asyncio.CancelledError):
+        except TicketError, asyncio.CancelledError:
             if saves == "in its handler":
                 await save()
         await save()

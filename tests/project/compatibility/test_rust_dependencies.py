@@ -21,7 +21,7 @@ def bounds(tree):
 def test_the_crate_keeps_the_released_bounds():
     try:
         released = bounds(checkout(LAST_RELEASE, "clients/rust"))
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         missing("this test needs git and the project's history")
     current = bounds(PROJECT)
     for name in released.keys() & current.keys():

@@ -62,7 +62,7 @@ def released_checkout(folder, commit):
     command = ["git", "-c", "safe.directory=*", "archive", commit]
     try:
         archive = subprocess.check_output(command, cwd=PROJECT, timeout=60)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         missing("this test needs git and the project's history")
     folder.mkdir()
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True, timeout=60)

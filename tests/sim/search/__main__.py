@@ -32,7 +32,7 @@ def _commit() -> str:
             "commit "
             + subprocess.check_output(command, cwd=ROOT, text=True, stderr=subprocess.DEVNULL).strip()
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "an unknown commit"
 
 

@@ -44,7 +44,7 @@ class Worker:
         if self.connection.poll():
             try:
                 return self.connection.recv()
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 self._process.join()
                 return Outcome(f"Crashed: the run's process ended with status {self._process.exitcode}", {})
         if time.monotonic() - self.began_s > STUCK_S:

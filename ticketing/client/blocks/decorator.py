@@ -8,14 +8,13 @@ import contextlib
 import functools
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from ticketing.client.blocks.key_template import key_template
 from ticketing.client.errors import InvalidInputError
 from ticketing.client.options import arguments
 from ticketing.client.telemetry import ClientLogger
 
-T = TypeVar("T")
 Key = str | Callable[..., str]
 Keys = tuple[Key, ...] | Callable[..., Iterable[str]]
 KeysFor = Callable[[tuple[Any, ...], dict[str, Any]], tuple[str, ...]]
@@ -89,12 +88,12 @@ def _has_body(function: Any, test: Callable[[object], bool]) -> bool:
     return any(map(test, (function, inspect.unwrap(function), type(function).__call__)))
 
 
-def finished_sync(function: object, result: T) -> T:
+def finished_sync[T](function: object, result: T) -> T:
     """Like `finished`, for a blocking function, whose result nobody awaits under the lock."""
     return finished(function, result, (*_LAZY, Awaitable))
 
 
-def finished(function: object, result: T, lazy: tuple[type, ...] = _LAZY) -> T:
+def finished[T](function: object, result: T, lazy: tuple[type, ...] = _LAZY) -> T:
     """Return the result, unless it stands for work that is still to come. Stop that work where possible."""
     if isinstance(result, _FUTURES):
         if result.done():

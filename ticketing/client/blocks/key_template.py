@@ -6,7 +6,6 @@ import dataclasses
 import inspect
 import re
 import string
-import sys
 from collections.abc import Callable, Mapping
 from datetime import date, time, timedelta
 from enum import Enum
@@ -24,13 +23,10 @@ _SPACE = re.compile(r"\s")
 
 def key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:
     """Return a function that formats the key from the arguments of a call. Unknown fields are refused now."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
+    from annotationlib import Format
 
-        # An annotation may name something that is not defined yet, such as the method's own class.
-        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
-    else:
-        signature = inspect.signature(function)
+    # An annotation may name something that is not defined yet, such as the method's own class.
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
     allowed = f"a format string whose fields are among ({', '.join(signature.parameters)})"
     try:
         fields = [field for _, field, _, _ in _FORMATTER.parse(template) if field is not None]

@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.system.futures import Inbox, post, raise_if_from_signal_handler
@@ -37,7 +37,7 @@ _stopping: set[BackgroundLoop] = set()
 after_fork(_stopping.clear)
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """One coroutine on the background loop. Every method except `result` runs on that loop."""
 
     _value: T

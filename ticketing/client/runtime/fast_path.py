@@ -51,7 +51,7 @@ class FastPath:
         self._close_task: asyncio.Task[None] | None = None
         self._missed_checks = 0
         self._taken_over: set[Retryable] = set()
-        self._shutdown_hook: AsyncGenerator[None, None] | None = self._close_with_loop()
+        self._shutdown_hook: AsyncGenerator[None] | None = self._close_with_loop()
         with contextlib.suppress(StopIteration):
             self._shutdown_hook.__anext__().send(None)  # registers the generator with the loop
         dispatcher.pool.start()
@@ -70,7 +70,7 @@ class FastPath:
             self.dispatcher.stop()
             self._mark_closed()
 
-    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
+    async def _close_with_loop(self) -> AsyncGenerator[None]:
         """`asyncio.run` finalizes async generators after all tasks, so their last releases are included."""
         try:
             yield

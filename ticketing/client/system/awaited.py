@@ -11,9 +11,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from operator import attrgetter
 from types import CoroutineType
-from typing import Any, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+from typing import Any, cast
 
 
 class Unawaited:
@@ -51,7 +49,7 @@ class Unawaited:
         )
 
 
-def must_be_awaited(method: F) -> F:
+def must_be_awaited[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Decorate an async method that has a `_sync` form, so that its coroutine raises `TypeError` in a truth test."""
 
     def with_arguments(*args: Any, **kwargs: Any) -> Unawaited:
@@ -66,8 +64,5 @@ def must_be_awaited(method: F) -> F:
 
     call = without_arguments if method.__code__.co_argcount == 1 else with_arguments
     # `mock.create_autospec` and web frameworks must still see a coroutine function.
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(call)
-    else:
-        call.__code__ = call.__code__.replace(co_flags=call.__code__.co_flags | inspect.CO_COROUTINE)
+    inspect.markcoroutinefunction(call)
     return cast("F", functools.wraps(method)(call))

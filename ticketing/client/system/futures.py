@@ -7,9 +7,6 @@ import errno
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
-from typing import TypeVar
-
-T = TypeVar("T")
 
 running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
 """Like `asyncio.get_running_loop`, but returns None outside a loop. asyncio exports it despite the underscore."""
@@ -62,7 +59,7 @@ class Inbox:
             context.run(callback, *args)
 
 
-def complete(future: asyncio.Future[T], value: T) -> None:
+def complete[T](future: asyncio.Future[T], value: T) -> None:
     """Set a future's result unless it is done or its loop is closed."""
     if future.get_loop() is not running_loop():
         post(future.get_loop(), complete, future, value)

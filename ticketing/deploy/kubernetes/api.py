@@ -97,5 +97,5 @@ def _has_expired(token: str) -> bool:
     try:
         claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
         return float(claims["exp"]) < time.time() + _CLOCK_ERROR_S
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return False

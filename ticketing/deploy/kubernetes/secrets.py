@@ -113,6 +113,6 @@ def _node_files(name: str, node: LoadedNode) -> SecretData:
 def _permit_id(path: Path) -> str:
     try:
         return str(json.loads(read_bytes(path))["permit"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         hint = "copy it from another node's directory"
         raise config_error("is not a bootstrap permit", file=path, hint=hint) from None

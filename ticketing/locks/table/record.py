@@ -147,12 +147,12 @@ def permit_key(name: bytes, slot: int) -> bytes:
     return b"%b %d" % (name, slot)
 
 
-def sentinel() -> LockRecord:
+def new_sentinel() -> LockRecord:
     """Return the sentinel of an empty list, for either order."""
     held = LockRecord(b"", 0, 0, 0, "", 0, 0, EARLIEST_NS)
     held.newer = held.older = held.due_next = held.due_prev = held
     return held
 
 
-DETACHED: Final = sentinel()
+DETACHED: Final = new_sentinel()
 """The link target of records that are in no list."""

@@ -120,7 +120,9 @@ class LockSearch:
         with closing(table.page(after, wanted.prefix, limit, _key_filter(table, wanted, after))) as page:
             while not page.step(SLICE):
                 yield
-        return Page(list(map(Row, page.keys, page.result)), page.last_key is not None, page.last_key)
+        return Page(
+            list(map(Row, page.keys, page.result, strict=True)), page.last_key is not None, page.last_key
+        )
 
     def _later_page(self, table: LockTable, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
         def passes(key: bytes) -> bool:

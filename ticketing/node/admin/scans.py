@@ -19,7 +19,7 @@ Scan = Generator[None, None, T]
 """A query that yields between its slices and returns its answer. Close it if you abandon it."""
 
 
-def grant_slices(local: LocalProcess) -> Generator[list[LockRecord], None, None]:
+def grant_slices(local: LocalProcess) -> Generator[list[LockRecord]]:
     """Yield all grants in slices, oldest first. The table may change between slices. Close the generator after use."""
     table = require_member(local).state.table
     cursor, end = TokenCursor(table.held, table), table.held.tokens

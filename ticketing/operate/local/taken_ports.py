@@ -68,7 +68,7 @@ def way_to_end_orphans(folder: Path) -> Prose:
     """Return how to end the nodes that still run from this deleted cluster directory, or "" if there are none."""
     try:
         folder = folder.resolve()
-    except (OSError, RuntimeError):  # The working directory was deleted, or the path is a loop of links.
+    except OSError, RuntimeError:  # The working directory was deleted, or the path is a loop of links.
         return ""
     locks = _node_locks(None).items()
     orphans = [pid for pid, lock in locks if lock.endswith(_DELETED) and _cluster_of(Path(lock)) == folder]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -23,8 +22,6 @@ _NODE_ERRORS = {
     "not_found": (404, ""),
 }
 """The HTTP status and hint for a node's error codes. All others are 409."""
-
-T = TypeVar("T")
 
 
 class ApiError(Exception):
@@ -63,7 +60,7 @@ def error_response(error: ApiError | CannotError) -> web.Response:
     return json_response({"error": body}, status)
 
 
-async def read_body(request: web.Request, model: type[T]) -> T:
+async def read_body[T](request: web.Request, model: type[T]) -> T:
     """Decode the JSON body as `model`. An empty body counts as `{}`."""
     try:
         async with asyncio.timeout(BODY_TIMEOUT_S):

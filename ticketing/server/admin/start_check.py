@@ -48,5 +48,5 @@ class StartCheckRoute:
                 command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False
             )
             return msgspec.json.decode(done.stdout, type=StartCheck)
-        except (OSError, subprocess.TimeoutExpired, msgspec.DecodeError):
+        except OSError, subprocess.TimeoutExpired, msgspec.DecodeError:
             return StartCheck()

@@ -99,7 +99,7 @@ class EventStream:
             lines = _LineWriter(response)
             while not self._closed and self._is_accepted(request):  # A stream ends with its token.
                 after = await self._send(lines, after, kinds, changed)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             pass  # The reader disconnected or is stuck.
         finally:
             events.unlisten(changed.set)

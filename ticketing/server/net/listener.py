@@ -208,7 +208,7 @@ class Acceptor:
                 break
             try:
                 sock, address = listener.accept()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError as error:
                 if error.errno in _OUT_OF_DESCRIPTORS:

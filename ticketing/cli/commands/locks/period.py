@@ -125,7 +125,7 @@ def _read(
         raise usage_error(
             f"{option} must be a time with one meaning, not {given!r}: {error}", hint=_HINT
         ) from None
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise usage_error(
             f"{option} must be a time or a duration with a unit, not {given!r}", hint=_HINT
         ) from None
