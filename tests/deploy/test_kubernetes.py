@@ -45,7 +45,7 @@ def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
     )
     assert mounted.node == replace(original.node, stop_wait_ns=5 * SECOND)
     assert mounted.admin_tokens == original.admin_tokens
-    assert (mounted.node.token_revision > 0) == (count > 1)
+    assert mounted.node.token_revision > 0
     assert mounted.node.named_tokens == (("s" * 16, Rights("billing", (b"b/",), 5)),)
     assert mounted.read_only_tokens == ((scraper, Rights("prometheus")),)
 

@@ -9,7 +9,9 @@ from ticketing.console.errors import CommandFailed
 from ticketing.operate.restart import harm
 
 FAULTS = {
-    "time_source_failing": {"clock": node_status(3)["clock"] | {"gate": "closed", "source": "chrony: no"}},
+    "time_source_failing": {
+        "clock": node_status(3)["clock"] | {"gate": "closed", "source": "chrony: no", "source_ok": False}
+    },
     "disk_failed": {"disk_fault": "no space"},
     "certificate_invalid": {"process": {"certificate_fault": "wrong host"}},
 }

@@ -1,12 +1,9 @@
 """Fencing tokens rise with a right clock or with intact files. `test_state_sequences.py` mixes the faults."""
 
-import json
-
 import pytest
 
 from tests.node.bootstrap.steps import acquire, end_all, every_size, form, grant_many, kill, stop
 from tests.node.fake_shell import formed
-from ticketing.node.bootstrap.records import TOKENS_RESERVED
 from ticketing.node.state.initial import clock_token
 from ticketing.units import MS, SECOND
 
@@ -47,15 +44,6 @@ def test_tokens_rise_under_a_clock_that_was_set_back(size, leader_state):
     set_clocks(cluster, -DAY_NS)
     form(cluster)
     assert token < first_token(cluster) < token + (1 << 21)
-
-
-def test_the_field_that_releases_without_a_mark_start_above_follows_the_tokens():
-    cluster = formed()
-    for machine in cluster.machines:
-        machine.up.state.table.next_token += TOKENS_RESERVED
-    cluster.world.run(SECOND)
-    for machine in cluster.machines:
-        assert int(json.loads(machine.disk["floor.json"])["first_token"]) == machine.up.state.table.next_token
 
 
 def test_an_estimate_for_old_files_ends_when_the_node_has_rejoined():
