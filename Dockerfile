@@ -1,5 +1,5 @@
 # Compiles the node with mypyc, unless COMPILE is 0. The compiler and the build tools stay in this stage.
-FROM python:3.13-slim AS build
+FROM python:3.15-slim AS build
 ARG COMPILE=1
 RUN [ "$COMPILE" = 0 ] || { apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev; }
 # Only this step uses the package index, so a package without a pin fails the build.
@@ -17,7 +17,7 @@ RUN if [ "$COMPILE" = 0 ]; then /opt/ticketing/bin/pip install /src; else \
         /opt/ticketing/bin/ticketing --version | grep -F "(compiled)"; \
     fi
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY --from=build /opt/ticketing /opt/ticketing
 RUN useradd --uid 10001 --user-group --create-home --home-dir /node --shell /usr/sbin/nologin ticketing
 ENV PATH=/opt/ticketing/bin:$PATH

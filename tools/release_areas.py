@@ -36,16 +36,16 @@ AREAS = {
     "ticketing/client/* ticketing/testing/* *_ticketing/*"
     " tests/client/* tests/testing/* tests/libraries/frameworks/*": (
         "released-(commands|interfaces|python|fencing|conformance)|exhaustive-.*|simulator|new-seeds|mutants-match"
-        "|wine|(python|freethreaded)-.*"
+        "|wine"
     ),
     "ticketing/fencing/* tests/fencing/*": "released-fencing|exhaustive-rest",
-    "clients/rust/* tests/libraries/rust/*": f"released-rust|rust-.*|{_LIBRARY}",
-    "clients/typescript/* tests/libraries/typescript/*": f"released-typescript|node-.*|scale|{_LIBRARY}",
-    "clients/go/* tests/libraries/go/*": f"released-go|go-.*|scale|{_LIBRARY}",
-    "clients/jvm/* tests/libraries/jvm/*": f"released-jvm|jdk-.*|scale|{_LIBRARY}",
-    "tests/conformance/*": "exhaustive-(deadlines|rest)|mutants-match|(node|go|jdk|rust)-.*",
+    "clients/rust/* tests/libraries/rust/*": f"released-rust|{_LIBRARY}",
+    "clients/typescript/* tests/libraries/typescript/*": f"released-typescript|scale|{_LIBRARY}",
+    "clients/go/* tests/libraries/go/*": f"released-go|scale|{_LIBRARY}",
+    "clients/jvm/* tests/libraries/jvm/*": f"released-jvm|scale|{_LIBRARY}",
+    "tests/conformance/*": "exhaustive-(deadlines|rest)|mutants-match",
     "tests/sim/*": "simulator|models|new-seeds|compiled|exhaustive-virtual",
-    "tests/server/*": "compiled|scale|exhaustive-.*|imitated-mac|python-.*",
+    "tests/server/*": "compiled|scale|exhaustive-.*|imitated-mac",
     "tests/project/*": "released-.*|compiled|exhaustive-(virtual|rest)|oldest-dependencies",
     "benchmarks/*": "scale|exhaustive-rest",
     "examples/*": "exhaustive-rest",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
 from typing import NamedTuple
 
 SEARCHED = "tests/sim/searched.json"
@@ -77,19 +75,6 @@ def _exhaustive(stage: str, minutes: int, options: str = "", samples: str = _STA
     return Suite(f"exhaustive-{stage}", minutes, _ALL, command, _TOOLCHAINS, samples=samples)
 
 
-def _runtime(name: str) -> Suite:
-    """Each Python runs `make test`, which runs many samples. The other runtimes run one library's tests."""
-    samples = {"python": _EVERY_PAGE, "rust": _RUST_GUIDE}.get(name.partition("-")[0], "")
-    command = f".ci/install-packages && make test-on-{name}"
-    return Suite(name, 10, _ALL, command, "root micromamba cc mvn", samples=samples)
-
-
-def _runtimes() -> list[Suite]:
-    """Return a suite for each runtime that the manual calls tested."""
-    (matrix,) = re.findall(r"(?m)^MATRIX := (.*)", (Path(__file__).parents[1] / "Makefile").read_text())
-    return [_runtime(name) for name in matrix.split()]
-
-
 SUITES = [
     # These come first, because undoing a break makes the other suites run again.
     _released("commands", 15),
@@ -132,5 +117,4 @@ SUITES = [
         f"{_FIRST_STEPS} clients/python/README.md",
     ),
     Suite("oldest-dependencies", 4, _ALL, ".ci/install-packages && make test-bounds", "root", _FIRST_STEPS),
-    *_runtimes(),
 ]

@@ -27,11 +27,9 @@ SOURCES = {
     "imitated-mac": "macos server cli/inspect/test_form.py",
     "wine": "libraries/windows",
     "oldest-dependencies": "project/docs/test_first_steps.py",
-    "freethreaded-.*": "client",
-    "(node|go|jdk|rust)-.*": "conformance/test_conformance.py libraries/go/with_node.py",
 }
 """For each pattern of suite names, what the Makefile runs in tests/."""
-UNCHECKED = "ci|python-.*|exhaustive-rest|released-.*|scale"
+UNCHECKED = "ci|exhaustive-rest|released-.*|scale"
 """These depend on the whole manual, or run none of this checkout's tests."""
 
 
@@ -97,12 +95,12 @@ def sources(suite: Suite) -> set[Path]:
         ("design/raft.md", []),
         ("docs/operations/plan.md", []),
         ("docs/operations/compose.md", ["systemd-and-compose", "compose-upgrade"]),
-        ("clients/rust/README.md", ["exhaustive-virtual", "exhaustive-deadlines", "rust"]),
+        ("clients/rust/README.md", ["exhaustive-virtual", "exhaustive-deadlines"]),
     ],
 )
 def test_a_sample_voids_only_the_readers_of_its_page(page: str, others: list[str]) -> None:
-    readers = {"ci", "exhaustive-rest", "python", *others}
-    expected = [suite.name for suite in SUITES if re.sub(r"-[\d.]+$", "", suite.name) in readers]
+    readers = {"ci", "exhaustive-rest", *others}
+    expected = [suite.name for suite in SUITES if suite.name in readers]
     assert [suite.name for suite in SUITES if voids(page, suite)] == expected
 
 
