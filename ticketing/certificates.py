@@ -83,7 +83,7 @@ class NodeCertificate:
         self._server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._strict_client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        # `ssl.create_default_context` sets this flag from Python 3.13 on.
+        # `ssl.create_default_context` sets this flag.
         self._strict_client.verify_flags |= ssl.VERIFY_X509_STRICT
         for context in (self._server, self._client, self._strict_client):
             context.verify_mode = ssl.CERT_REQUIRED
@@ -114,7 +114,9 @@ class NodeCertificate:
                 f"peers would reject the certificate: subjectAltName must list {hosts[0]} exactly;"
                 " wildcards and the common name do not count"
             )
-        usable = CertificateCheck("", chain_periods(connection), root=_chain_root(connection))
+        usable = CertificateCheck(
+            "", chain_periods(connection), root=bytes(connection.get_verified_chain()[-1])
+        )
         try:
             self._handshake(self._strict_client, hosts[0])
         except ssl.SSLError as error:
@@ -175,7 +177,7 @@ def chain_periods(connection: ssl.SSLObject | ssl.SSLSocket) -> Periods:
     """
     if not connection.getpeercert():
         return ()
-    # The public method needs Python 3.13, and decoding its result needs a package that is slow to import.
+    # Decoding the result of the public method needs a package that is slow to import.
     try:
         chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
         seconds = [
@@ -190,13 +192,6 @@ def chain_periods(connection: ssl.SSLObject | ssl.SSLSocket) -> Periods:
             [each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()] for each in chain
         ]
     return tuple((int(begins) * 1000, int(ends) * 1000) for begins, ends in seconds)
-
-
-def _chain_root(connection: ssl.SSLObject) -> bytes:
-    if hasattr(connection, "get_verified_chain"):  # Python 3.13 or later
-        return bytes(connection.get_verified_chain()[-1])
-    chain = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
-    return ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes())
 
 
 def subject_names(certificate: dict[str, Any]) -> tuple[str, ...]:

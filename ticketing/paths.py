@@ -1,7 +1,7 @@
 """Checks of a path that take it for absent only if it is. All but `is_missing` raise `OSError` if they cannot tell.
 
-Since Python 3.14, the methods of `pathlib.Path` also answer False for a path that the user may not read. A command
-would then skip an unreadable configuration and use another cluster's, and a node would miss its stored state.
+The methods of `pathlib.Path` also answer False for a path that the user may not read. A command would then skip
+an unreadable configuration and use another cluster's, and a node would miss its stored state.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import sys
 
 import pytest
 
@@ -191,8 +190,7 @@ async def test_only_the_timeout_that_cancelled_an_acquire_raises_timeout_error(
     if cause == "inner":
         error = await call
         assert isinstance(error, TimeoutError)
-        # Before Python 3.13, programs have always been able to catch this as the library's error.
-        assert isinstance(error, IndeterminateCancelledError) == (sys.version_info < (3, 13))
+        assert isinstance(error.__cause__, IndeterminateCancelledError)
         assert call.cancelling() == 0
     else:
         with pytest.raises((asyncio.CancelledError, TimeoutError)) as caught:

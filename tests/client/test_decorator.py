@@ -4,7 +4,6 @@ import asyncio
 import concurrent.futures
 import contextlib
 import functools
-import sys
 
 import dramatiq
 import pytest
@@ -114,7 +113,6 @@ async def test_every_kind_of_callable_holds_the_lock(threaded, broker):
     assert lock(lambda number: finished)(5) is finished
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated lazily from Python 3.14")
 def test_annotation_may_name_a_class_that_is_not_defined_yet(broker):
     class Account:
         @broker.lock("account/{number}")

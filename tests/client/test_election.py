@@ -349,7 +349,7 @@ def test_no_term_begins_if_a_drain_overtakes_the_grant(threaded, patient):
     assert threaded.locks.holder(b"key") is None
 
 
-# --- Task groups, which miscount their cancellations before Python 3.13
+# --- Task groups
 
 
 async def test_a_leader_stands_again_after_an_earlier_task_group_failed(locks, leader):

@@ -60,7 +60,7 @@ def imported(path: Path) -> set[str]:
             waiting.extend(node.orelse)
         else:
             waiting.extend(ast.iter_child_nodes(node))
-    return names - set(sys.stdlib_module_names) - OWN - {"annotationlib"}  # Standard from Python 3.14.
+    return names - set(sys.stdlib_module_names) - OWN
 
 
 def run(script: str, *, path: Path | None = None, blocked: bool = True) -> subprocess.CompletedProcess[str]:

@@ -68,7 +68,7 @@ async def test_insecure_mode_connects_and_warns(new_server, pem, caplog):
 
 
 async def test_a_closing_transport_is_not_closed_again(new_server, pem, monkeypatch):
-    """On Python 3.11.2, as in Debian 12, a second `close` makes the later `abort` print a traceback."""
+    """After a second `close`, asyncio ignores the later `abort`."""
     server, again = await new_server(tls=server_context(pem)), []
     async with TicketBroker([server.address], tls=pem) as broker:
         assert await broker.wait_ready(30)

@@ -79,7 +79,7 @@ class WrappedSqlite:
 
 
 class HiddenAutocommit(WrappedSqlite):
-    """Autocommits without showing it, like a wrapped connection with `autocommit=True` on Python 3.12."""
+    """Autocommits without showing it, like a wrapped connection with `autocommit=True`."""
 
     def __getattr__(self, name: str) -> Any:
         return "" if name == "isolation_level" else super().__getattr__(name)

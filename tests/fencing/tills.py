@@ -6,7 +6,6 @@ A test is one coroutine for all drivers. With a blocking driver it never suspend
 import asyncio
 import contextlib
 import sqlite3
-import sys
 from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from inspect import isawaitable
@@ -138,7 +137,7 @@ _SQLITE_MODES = {f"autocommit={on}": partial(open_sqlite, autocommit=on) for on 
 OPENERS = {
     "sqlite": {
         **_PORTABLE,
-        **(_SQLITE_MODES if sys.version_info >= (3, 12) else {}),
+        **_SQLITE_MODES,
         "sqlite3": open_sqlite,
         "no-isolation-level": partial(open_sqlite, isolation_level=None),
         "async-session": partial(open_async_session, driver="sqlite+aiosqlite"),

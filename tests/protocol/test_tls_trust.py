@@ -1,4 +1,4 @@
-"""What the library and the commands accept from a node, on every Python."""
+"""What the library and the commands accept from a node."""
 
 import contextlib
 import logging

@@ -65,8 +65,7 @@ def parse_lock_command(invocation: Invocation) -> LockCommand | None:
         options, arguments = parser.parse_known_args(words)
     except argparse.ArgumentError:
         return None
-    # Before Python 3.13, argparse turns `--key=--` into an empty list.
-    if any(word.startswith("-") for word in arguments) or any(word.endswith("=--") for word in words):
+    if any(word.startswith("-") for word in arguments):
         return None
     options.arguments = arguments
     return LockCommand(name, options)

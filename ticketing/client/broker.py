@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from dataclasses import replace
 from functools import lru_cache, partial
 from types import TracebackType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ticketing.client.blocks.adopted import AdoptedTicket
 from ticketing.client.blocks.decorator import Keys, is_async
@@ -22,7 +22,6 @@ from ticketing.client.calls.acquire import acquire
 from ticketing.client.calls.failures import refusal_error
 from ticketing.client.calls.interruptions import note_caller
 from ticketing.client.calls.lock_call import LockOptions
-from ticketing.client.calls.timeouts import convert_at_timeout
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, LockTimeout, TicketError
 from ticketing.client.grants.holdings import callers_holdings, related_holdings
 from ticketing.client.grants.lease import LeaseState
@@ -51,8 +50,6 @@ from ticketing.client.ticket import Ticket, note_origin
 from ticketing.clock import Clock, best_effort_elapsed_ns
 from ticketing.protocol.fields import LEASE_MAX, SHARED
 from ticketing.units import NEVER_NS, SECOND
-
-T = TypeVar("T")
 
 _starting = GlobalLock()
 process.install_hooks()
@@ -418,7 +415,7 @@ class TicketBroker:
         return Once(self._get_runtime, key, hold_ns, options, self._settings.logger)
 
     @must_be_awaited
-    async def lead(
+    async def lead[T](
         self, key: str, work: Callable[[Ticket], Awaitable[T]], *, lease: Seconds = 30, note: str = ""
     ) -> T:
         """Stand in a leader election, and run `work` whenever this process holds the key.
@@ -447,7 +444,7 @@ class TicketBroker:
         raw, runtime = arguments.key_bytes(key), self._get_runtime(asyncio.get_running_loop())
         return await election.lead(runtime, raw, lock.acquire, work)
 
-    def lead_sync(
+    def lead_sync[T](
         self, key: str, work: Callable[[Ticket, threading.Event], T], *, lease: Seconds = 30, note: str = ""
     ) -> T:
         """Blocking form of `lead`. `work` also takes an event, and must return soon after that is set."""
@@ -507,7 +504,6 @@ class TicketBroker:
                 )
             )
         except IndeterminateCancelledError:
-            convert_at_timeout()
             raise
         except TicketError as error:
             note_caller(error)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, NamedTuple, NoReturn, overload
 
 from ticketing.client.blocks.decorator import (
     Key,
@@ -23,9 +23,6 @@ from ticketing.client.options import arguments
 from ticketing.client.system.awaited import must_be_awaited
 from ticketing.client.telemetry import ClientLogger
 from ticketing.client.ticket import Ticket
-
-T = TypeVar("T")
-P = ParamSpec("P")
 
 _RELEASE_FAILED = "the job has finished, but its release failed: %s"
 """Only logged, because an error would make a task queue run the job again."""
@@ -72,7 +69,7 @@ class Once:
         raise TypeError("cannot pickle a Once; decorate a module-level function, and pass that function")
 
     @must_be_awaited
-    async def run(self, work: Callable[[Ticket], Awaitable[T]]) -> OnceResult[T]:
+    async def run[T](self, work: Callable[[Ticket], Awaitable[T]]) -> OnceResult[T]:
         """Run the work unless another call has this run, or the previous run has not ended.
 
         The call returns when the leader has answered the release of the job's key, or after 5 s without an answer.
@@ -103,7 +100,7 @@ class Once:
             self._logger.warning(_RELEASE_FAILED, str(error))
         return result
 
-    def run_sync(self, work: Callable[[Ticket], T]) -> OnceResult[T]:
+    def run_sync[T](self, work: Callable[[Ticket], T]) -> OnceResult[T]:
         """Blocking form of `run`."""
         check_work(work)
         if is_async(work):
@@ -129,12 +126,12 @@ class Once:
         return with_marker(Lock(self._get_runtime, (self._key,), self._options), self._hold_ns)
 
     @overload
-    def __call__(
+    def __call__[T, **P](
         self, function: Callable[P, Coroutine[Any, Any, T]]
     ) -> Callable[P, Coroutine[Any, Any, T | None]]: ...
 
     @overload
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T | None]: ...
+    def __call__[T, **P](self, function: Callable[P, T]) -> Callable[P, T | None]: ...
 
     def __call__(self, function: Any) -> Any:
         """Decorate a function or coroutine function. A call returns the function's result, or None if it skips.

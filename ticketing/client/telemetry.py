@@ -18,13 +18,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, MutableMapping
 from enum import StrEnum
 from functools import cached_property, partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ticketing.client.errors import IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.system import reporter
 from ticketing.client.system.threads import after_fork, green_library
-
-T = TypeVar("T")
 
 _HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
 _uncounted: deque[tuple[Counters, Event]] = deque()
@@ -214,7 +212,7 @@ class EventEmitter:
         if type(self._callback) is not Counters:
             await reporter.events.catch_up()
 
-    def after_sync(self, call: Callable[[], T], discard: Callable[[T], None] | None) -> T:
+    def after_sync[T](self, call: Callable[[], T], discard: Callable[[T], None] | None) -> T:
         """Run a call and wait for its events. `discard` receives the result if that wait is interrupted."""
         try:
             result = call()
@@ -229,7 +227,7 @@ class EventEmitter:
             raise
         return result
 
-    async def after(self, call: Awaitable[T], discard: Callable[[T], None] | None) -> T:
+    async def after[T](self, call: Awaitable[T], discard: Callable[[T], None] | None) -> T:
         """Like `after_sync`. Only acquires pass `discard`, and cancelling their wait is indeterminate."""
         try:
             result = await call
@@ -312,7 +310,7 @@ class Counters:
             return
         _uncounted.append((self, event))
         while _uncounted:
-            try:  # Not `with`: Python 3.14 can run a signal handler between its entry and its body.
+            try:  # Not `with`: Python can run a signal handler between its entry and its body.
                 if not _counting.acquire(blocking=False):
                     return
                 while _uncounted:

@@ -25,8 +25,7 @@ def unfinished_changes_in(folder: Path) -> tuple[UnfinishedChange, ...]:
         if resize := cluster.operations.resize:
             starts_here = any(_starts_here(cluster, spec, prepared.get(spec.name)) for spec in resize.add)
             changes.append(UnfinishedChange(removes=tuple(resize.remove), starts_here=starts_here))
-    # Before Python 3.13, a loop of links is a RuntimeError.
-    except ConfigError, OSError, RuntimeError, ValueError:
+    except ConfigError, OSError, ValueError:
         return ()
     return tuple(changes)
 

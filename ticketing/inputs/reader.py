@@ -8,7 +8,7 @@ import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, cast, get_args, get_origin, get_type_hints
 
 from ticketing.advice import Prose, cmd
 from ticketing.inputs.files import parse_toml, read_secret_file, read_text
@@ -16,7 +16,6 @@ from ticketing.inputs.lines import find_lines, line_of
 from ticketing.inputs.problems import ConfigError, Problem, config_error
 from ticketing.inputs.values import parse_duration, trim
 
-Model = TypeVar("Model")
 """A `NamedTuple` or a msgspec `Struct`. The client uses only the former, so it does not need msgspec."""
 
 PROBLEMS_MAX = 100
@@ -60,7 +59,7 @@ class TomlFile:
         """Return the recorded errors, in line order, as an exception."""
         return ConfigError(sorted(self.problems, key=lambda problem: problem.line))
 
-    def read(self, model: type[Model]) -> Model | None:
+    def read[Model](self, model: type[Model]) -> Model | None:
         """Convert the file to `model`. Return None, and record why, if a required key is missing or invalid."""
         return self._table(model, self.data, "")
 
@@ -93,7 +92,7 @@ class TomlFile:
                 key, f"{which}holds secrets but other users can access it (mode {mode:04o}); run {chmod!s}"
             )
 
-    def _table(self, model: type[Model], data: Mapping[str, Any], path: str) -> Model | None:
+    def _table[Model](self, model: type[Model], data: Mapping[str, Any], path: str) -> Model | None:
         fields = _fields(cast("Any", model))
         for key in data:
             if key not in fields:

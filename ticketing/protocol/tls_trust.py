@@ -8,7 +8,7 @@ import ssl
 def trusting(*, file: str | None = None, pem: str | None = None) -> ssl.SSLContext:
     """Return a client's context that trusts the CAs in `file` or `pem`, or raise `OSError`.
 
-    It checks the chain, the host name, the dates and the usage. From 3.13 on, Python would also demand the exact form
+    It checks the chain, the host name, the dates and the usage. By default, Python would also demand the exact form
     of RFC 5280. Many company roots lack that form, and an operator cannot change a root.
     """
     assert file or pem, "without a CA, the context would trust the system's roots"

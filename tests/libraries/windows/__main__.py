@@ -16,7 +16,7 @@ from tests.support.packages import dist, run
 from tests.support.runbook import examples
 from ticketing.operate.local.cluster import free_ports
 
-PYTHON = "3.12"
+PYTHON = "3.15"
 CACHE = PROJECT / "build/windows"
 WINE_PATH = os.pathsep.join(["/usr/lib/wine", os.environ["PATH"]])
 

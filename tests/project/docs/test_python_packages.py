@@ -212,7 +212,7 @@ def test_a_uv_project_with_both_distributions_follows_the_warning(tmp_path, node
     new_checkout(tmp_path / "ticketing")
     shop.mkdir()
     (shop / "pyproject.toml").write_text(
-        '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.11"\n'
+        '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.15"\n'
     )
     (shop / "test_shop.py").write_text(examples(README, "Test your code")[0])
     venv = shop / ".venv"

@@ -24,7 +24,6 @@ def count(label, output):
 
 
 def test_a_run_with_threads_and_faults_passes_and_replays_exactly():
-    """`make test-matrix` runs this on each Python."""
     arguments = "--seed", "2", "--no-log", "--digest"
     first, second = (simulate(*arguments, hash_seed=hash_seed) for hash_seed in "12")
     assert "digest" in first.splitlines()[0]

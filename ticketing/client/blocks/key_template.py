@@ -6,6 +6,7 @@ import dataclasses
 import inspect
 import re
 import string
+from annotationlib import Format
 from collections.abc import Callable, Mapping
 from datetime import date, time, timedelta
 from enum import Enum
@@ -23,8 +24,6 @@ _SPACE = re.compile(r"\s")
 
 def key_template(template: str, function: Callable[..., object]) -> Callable[..., str]:
     """Return a function that formats the key from the arguments of a call. Unknown fields are refused now."""
-    from annotationlib import Format
-
     # An annotation may name something that is not defined yet, such as the method's own class.
     signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
     allowed = f"a format string whose fields are among ({', '.join(signature.parameters)})"

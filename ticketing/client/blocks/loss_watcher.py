@@ -1,8 +1,8 @@
 """`cancel_on_loss`: cancel the task that runs a block as soon as the block's lease is lost.
 
-That is the task that entered the lock, unless it has finished. `asyncio.wait_for` on Python 3.11, `gather` and start-up
-tasks all enter a lock for another task. The block then belongs to the task that is inside `async with` on the exit
-stack which holds the lock. If there is none, the entry is refused where that is certain, and otherwise logged.
+That is the task that entered the lock, unless it has finished. `gather` and start-up tasks enter a lock for another
+task. The block then belongs to the task that is inside `async with` on the exit stack which holds the lock. If there is
+none, the entry is refused where that is certain, and otherwise logged.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ import gc
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from itertools import pairwise
-from types import FrameType, MethodType
+from types import FrameType
 from typing import Any
 
 from ticketing.client.options import arguments
-from ticketing.client.system.cancellation import Canceller, keep_count_right
+from ticketing.client.system.cancellation import Canceller
 from ticketing.client.ticket import Ticket
 
 _ADVICE = "enter the lock in the task that does the work, or into an AsyncExitStack that this task uses in `async with`"
@@ -37,9 +37,7 @@ class LossWatcher:
         root = getattr(self._canceller.task.get_coro(), "cr_frame", None)
         self._stacks = list(_entered_stacks(entry, root))
         only_enters = root is entry or (root is not None and root is entry.f_back and self._stacks)
-        if only_enters and (owner := self._task_inside_stack()):
-            keep_count_right(owner)
-        elif only_enters:
+        if only_enters and not self._task_inside_stack():
             problem = (
                 f"this task ends as soon as it has entered the lock, so nothing could be cancelled; {_ADVICE}"
             )
@@ -87,10 +85,8 @@ def _entered_stacks(frame: FrameType | None, root: FrameType | None) -> Iterator
 def _open_stacks(coroutine: object) -> Iterator[object]:
     """Yield the exit stacks whose `async with` blocks a suspended coroutine is in, or one that it awaits."""
     while coroutine is not None:
-        # The statement keeps its exit method in the frame: bound, or since Python 3.14 followed by its object.
+        # The statement keeps its exit method in the frame, followed by its object.
         for value, following in pairwise([*gc.get_referents(coroutine), None]):
             if value is AsyncExitStack.__aexit__:
                 yield following
-            elif type(value) is MethodType and value.__func__ is AsyncExitStack.__aexit__:
-                yield value.__self__
         coroutine = getattr(coroutine, "cr_await", None)

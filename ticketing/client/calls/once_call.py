@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from ticketing.advice import cmd
 from ticketing.client.blocks.decorator import Keys
@@ -39,8 +38,6 @@ from ticketing.client.ticket import Ticket
 from ticketing.protocol.fields import LEASE_MAX, escaped
 from ticketing.protocol.frames import DENIED, NOT_HELD, RELEASE, RELEASED
 from ticketing.units import SECOND
-
-T = TypeVar("T")
 
 PAUSE_S = 0.1
 MARKER_MARGIN_S = 1
@@ -106,7 +103,7 @@ class OnceCall(LockCall):
             Ticket(self._broker, self._runtime, 0, marker)._release_unconfirmed(asyncio.get_running_loop())
         return in_time
 
-    async def _take(
+    async def _take[T](
         self,
         dispatcher: Dispatcher,
         claim: Claim,

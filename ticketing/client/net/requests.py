@@ -267,7 +267,7 @@ class Retryable:
     def resolve(self, outcome: int, loop: asyncio.AbstractEventLoop | None = None) -> None:
         """Report the outcome to the callback and then to the waiters. The first outcome wins.
 
-        `loop` is the running loop, if the caller knows it. Asking for it is a system call in Python 3.11.
+        `loop` is the running loop, if the caller knows it.
         """
         if self.outcome is not None:
             return

@@ -7,15 +7,12 @@ import socket
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from ticketing.client.errors import TicketError
 from ticketing.client.options.access import ClusterAccess
 from ticketing.client.telemetry import ClientLogger, EventEmitter
 from ticketing.clock import Clock
 from ticketing.protocol.fields import hello_text
-
-E = TypeVar("E", bound=BaseException)
 
 DIRECT_CONNECTIONS = 8
 """The default limit per process. Each is a session on the leader, and further threads share the background loop."""
@@ -41,7 +38,7 @@ class Settings:
     direct_connections: int = DIRECT_CONNECTIONS
     outages: Outages = field(default_factory=Outages)
 
-    def note_failure(self, error: E) -> E:
+    def note_failure[E: BaseException](self, error: E) -> E:
         """Record and return an error that a caller is about to get. After an outage, `max_waiting` marks refusals."""
         if isinstance(error, TicketError) and error.unavailable:
             self.outages.reported_ns = self.clock()

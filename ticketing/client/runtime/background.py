@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ticketing.client.errors import BrokerClosed, IndeterminateCancelledError, TicketError, TicketErrorKind
 from ticketing.client.system.futures import Inbox, post, raise_if_from_signal_handler
@@ -25,8 +25,6 @@ from ticketing.client.system.threads import (
     start_thread,
     unpatched,
 )
-
-T = TypeVar("T")
 
 _CANCEL_S = 1.0
 """How long a cancelled acquire waits to learn whether its request was sent."""
@@ -172,12 +170,12 @@ class BackgroundLoop:
         if self._thread is not None and not green_library():
             self._thread.join(_JOIN_S)
 
-    def _start(self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+    def _start[T](self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
         # Check after posting: everything posted before `_stopped` is set still runs.
         if not self._inbox.post(self._start_on_loop, call, work) or self._stopped:
             raise BrokerClosed("the broker is closed")
 
-    def _start_on_loop(self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+    def _start_on_loop[T](self, call: _Call[T], work: Callable[[], Coroutine[Any, Any, T]]) -> None:
         if self._stopped:
             call.refuse()
         else:
@@ -187,7 +185,7 @@ class BackgroundLoop:
         """Start `work` on the loop after the earlier calls, and do not wait for it."""
         self._start(_Call(lambda: None, None), work)
 
-    def call_sync(
+    def call_sync[T](
         self, work: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None] | None = None
     ) -> T:
         """Run `work` on the loop and block until it finishes."""
@@ -213,7 +211,7 @@ class BackgroundLoop:
         if self._blocked.pop(notify, False):
             notify()
 
-    async def call(
+    async def call[T](
         self, work: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None] | None = None
     ) -> T:
         """Run `work` on the loop and await it from another loop. Only acquires pass `discard`."""

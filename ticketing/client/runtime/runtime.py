@@ -33,7 +33,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from enum import IntEnum
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ticketing.client.errors import BrokerClosed, TicketError, TicketErrorKind
 from ticketing.client.grants.auto_extend import AutoExtender
@@ -55,8 +55,7 @@ from ticketing.client.system.futures import post, running_loop
 from ticketing.client.system.threads import GlobalLock, green_library
 from ticketing.protocol.fields import escaped
 
-T = TypeVar("T")
-Work = Callable[[Dispatcher], Coroutine[Any, Any, T]]
+type Work[T] = Callable[[Dispatcher], Coroutine[Any, Any, T]]
 
 FAST_PATH_CALLS = 100
 """A later loop gets a vacant fast path after this many calls, so per-request loops open no connections."""
@@ -156,7 +155,7 @@ class Runtime:
         fast = self.fast_path
         return fast.extender if fast and self.dispatcher_on(loop) else self.extender
 
-    def call(
+    def call[T](
         self, work: Work[T], discard: Callable[[T], None] | None = None, keys: tuple[bytes, ...] = ()
     ) -> Awaitable[T]:
         """Run `work` on a dispatcher's loop and wait for its events.
@@ -167,7 +166,7 @@ class Runtime:
         call, events = self._route(work, discard, keys), self.settings.events
         return call if events is None else events.after(call, discard)
 
-    def _route(
+    def _route[T](
         self, work: Work[T], discard: Callable[[T], None] | None, keys: tuple[bytes, ...]
     ) -> Awaitable[T]:
         loop = asyncio.get_running_loop()
@@ -198,7 +197,7 @@ class Runtime:
         follows = len(unsent) > _SEARCHED_MAX or any(key in each.keys for each in unsent for key in keys)
         return fast.dispatcher if follows and not fast.dispatcher.pool.search.has_failed() else None
 
-    async def _detour(
+    async def _detour[T](
         self,
         work: Work[T],
         discard: Callable[[T], None] | None,
@@ -212,7 +211,7 @@ class Runtime:
         finally:
             detour.discard(number)
 
-    def call_sync(self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
+    def call_sync[T](self, work: Work[T], discard: Callable[[T], None] | None = None) -> T:
         """Like `call`, but block the calling thread or greenlet."""
         self.check_may_block()
         start = partial(work, self.shared)

@@ -43,7 +43,7 @@ class WaitingCalls:
 
     def add(self, call: object, keys: tuple[bytes, ...], loop: Loop | None, limit: int) -> bytes | None:
         """Count a call on all of its keys, or on none and return the key that is full."""
-        try:  # Not `with`: Python 3.14 can run a signal handler between its entry and its body.
+        try:  # Not `with`: Python can run a signal handler between its entry and its body.
             _changing.acquire()
             if (full := self.full_key(keys, limit)) is None:
                 if loop is not None:

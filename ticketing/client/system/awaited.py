@@ -39,7 +39,7 @@ class Unawaited:
         return repr(self.coroutine)
 
     def __bool__(self) -> bool:
-        # Since Python 3.12, the `repr` of a task tests its coroutine.
+        # The `repr` of a task tests its coroutine.
         if sys._getframe(1).f_globals.get("__package__") == "asyncio":
             return True
         name = self.coroutine.__name__

@@ -20,17 +20,11 @@ from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from types import FrameType, MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from weakref import ref
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-_WITH_OPCODES = frozenset(
-    opcode.opmap[name]
-    for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
-    if name in opcode.opmap
-)
-"""The instructions that look up an exit method for a `with` statement. Python 3.14 has only the last."""
+_WITH_OPCODE = opcode.opmap.get("LOAD_SPECIAL")
+"""The instruction that looks up an exit method for a `with` statement."""
 _latest = threading.local()
 """Its `statement` has looked up an exit method, and is about to call the entry method."""
 
@@ -97,7 +91,7 @@ class _GuardedExit:
             frame = sys._getframe(1)
         except ValueError:  # a greenlet's first function has no caller
             return MethodType(self._explicit, owner)
-        if frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
+        if frame.f_code.co_code[frame.f_lasti] != _WITH_OPCODE:
             return MethodType(self._explicit, owner)
         statement = WithStatement()
         # A partial is not among its function's arguments, so a traceback cannot keep it alive.
@@ -151,7 +145,7 @@ GUARDED = _statements_behave()
 """Whether `guarded_exit` has any effect on this Python."""
 
 
-def guarded_exit(method: Callable[..., object]) -> Callable[[F], F]:
+def guarded_exit[F: Callable[..., Any]](method: Callable[..., object]) -> Callable[[F], F]:
     """Decorate an exit method so that `with` statements call `method(self, statement, kind, error, trace)` instead."""
 
     def decorate(explicit: F) -> F:

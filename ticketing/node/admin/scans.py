@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TypeVar
 
 from ticketing.locks.table.index import TokenCursor
 from ticketing.locks.table.record import LockRecord
@@ -14,8 +13,7 @@ from ticketing.node.state.local import LocalProcess
 SLICE = 2_048
 """Items examined in one step, which takes up to a few milliseconds."""
 
-T = TypeVar("T")
-Scan = Generator[None, None, T]
+type Scan[T] = Generator[None, None, T]
 """A query that yields between its slices and returns its answer. Close it if you abandon it."""
 
 

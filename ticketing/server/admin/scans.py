@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing, nullcontext
-from typing import TypeVar, cast
+from typing import cast
 
 from ticketing.node.admin.scans import Scan
 
@@ -13,8 +13,6 @@ PAUSE_S = 0.001
 LISTINGS_MAX = 2
 """Concurrent scans are limited, because every release must update the cursor of each one."""
 
-T = TypeVar("T")
-
 
 class ScanRunner:
     """Shares the limit on concurrent scans among all routes."""
@@ -22,7 +20,7 @@ class ScanRunner:
     def __init__(self) -> None:
         self._listings = asyncio.Semaphore(LISTINGS_MAX)
 
-    async def finish(self, scan: Scan[T], *, long: bool = True) -> T:
+    async def finish[T](self, scan: Scan[T], *, long: bool = True) -> T:
         """Run a scan to its end. Only one that may be `long` waits for its turn."""
         async with self._listings if long else nullcontext():
             with closing(scan):
