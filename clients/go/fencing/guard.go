@@ -50,17 +50,23 @@ func explain(own, problem error, mysql bool) error {
 		reason = "the function ended the transaction itself, so it was rolled back; " + advice
 	case own == nil && sqlState(problem) == stateAborted:
 		reason = "rolled back, because the function ignored a failed statement; return each statement's error"
+	case own == nil && connectionFailed(problem): // pgx reports open rows as a bad connection.
+		reason = "cannot commit, because the connection is broken or has open rows; close all rows before the function returns"
 	default:
 		return cmp.Or(own, problem)
 	}
 	return fmt.Errorf("fencing: %s: %w", reason, cmp.Or(own, problem))
 }
 
+// connectionFailed reports whether a statement of the block got no answer from the server.
+func connectionFailed(problem error) bool {
+	return problem != nil && sqlState(problem) == "" && mysqlCode(problem) == 0 && !alreadyEnded(problem)
+}
+
 // withIdleNote names the option if the idle limit may have caused err. The problem is the error of the block's last
 // statement. A driver often sees only a broken connection, because it writes before it reads the server's reason.
 func withIdleNote(err, problem error, limit, age time.Duration) error {
-	broken := problem != nil && sqlState(problem) == "" && !alreadyEnded(problem) &&
-		(mysqlCode(problem) == 0 || mysqlCode(problem) == codeIdleTimeout)
+	broken := connectionFailed(problem) || mysqlCode(problem) == codeIdleTimeout
 	certain := sqlState(err) == stateIdleTimeout || sqlState(problem) == stateIdleTimeout
 	if certain || broken && limit > 0 && age >= limit {
 		return fmt.Errorf("%w; the database ends a fenced transaction that sends nothing for its idle limit, which is "+

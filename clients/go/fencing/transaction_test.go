@@ -15,14 +15,17 @@ import (
 )
 
 // A fakeTx has the shape of a pgx.Tx on an empty marks table. tests/libraries/go/test_fencing.py uses the real drivers.
-type fakeTx struct{ ending string }
+type fakeTx struct {
+	ending  string
+	failure error
+}
 
 func (tx *fakeTx) QueryRow(context.Context, string, ...any) *fakeTx { return tx }
 func (tx *fakeTx) Exec(context.Context, string, ...any) (*fakeTx, error) {
 	if tx.ending != "" {
 		return tx, sql.ErrTxDone
 	}
-	return tx, nil
+	return tx, tx.failure
 }
 
 func (tx *fakeTx) RowsAffected() int64            { return 1 }
@@ -72,6 +75,16 @@ func TestAnEarlyRollbackFailsAndKeepsTheFunctionsError(t *testing.T) {
 		if !errors.Is(err, cmp.Or(own, sql.ErrTxDone)) || own != nil && err != own {
 			t.Errorf("work returned %v: got %v", own, err)
 		}
+	}
+}
+
+func TestABadConnectionAfterTheFunctionNamesOpenRows(t *testing.T) {
+	ending, err := sell(t, func(_ context.Context, tx *fakeTx, _ *ticketing.Ticket) error {
+		tx.failure = driver.ErrBadConn
+		return nil
+	})
+	if ending != "rollback" || !errors.Is(err, driver.ErrBadConn) || !strings.Contains(err.Error(), "close all rows") {
+		t.Errorf("%s, %v", ending, err)
 	}
 }
 
