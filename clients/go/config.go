@@ -325,7 +325,9 @@ func (f *configFile) problem(format string, args ...any) *Error {
 // withoutSecrets shortens each word that has the form of a generated secret, which a user may type in place of a path.
 func withoutSecrets(text string) string {
 	return regexp.MustCompile(`[\w-]+`).ReplaceAllStringFunc(text, func(word string) string {
-		if len(word) != 43 || word == strings.ToLower(word) || word == strings.ToUpper(word) {
+		// 32 bytes in Base64 leave four bits for the last character.
+		generated := len(word) == 43 && strings.Contains("AEIMQUYcgkosw048", word[42:])
+		if !generated || word == strings.ToLower(word) || word == strings.ToUpper(word) {
 			return word
 		}
 		return word[:4] + "...(hidden)"

@@ -70,6 +70,7 @@ func TestABadConfigurationSaysWhatIsWrongAndShowsNoSecret(t *testing.T) {
 		"both token and token_file":            "addrs = ['a']\ntoken = 'hunter2'\ntoken_file = 't'",
 		"cannot read the token_file":           "addrs = ['a']\ntoken_file = 't'",
 		"/Aaaa...(hidden)":                     "addrs = ['a']\ntoken_file = 'Aaaahunter" + strings.Repeat("A", 33) + "'",
+		"/" + strings.Repeat("Ab", 21) + "z":   "addrs = ['a']\ntoken_file = '" + strings.Repeat("Ab", 21) + "z'",
 		"at least one":                         "token = 'hunter2'",
 		"...@a":                                "addrs = ['tcp://me:hunter2@a']",
 		"line 2, column 9: expected value":     "addrs = ['a']\ntoken = hunter",
