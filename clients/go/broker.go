@@ -111,7 +111,7 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 
 	b.engine = engine{
 		report: startReporter(b.settings.logger, b.settings.hook),
-		dial:   func(sl *slot) { b.spawn(func() { b.connect(sl) }) },
+		dial:   func(sl *slot) { b.goroutines.Go(func() { b.connect(sl) }) },
 		learn:  access.known.add,
 		random: systemRandom,
 		name:   clientName(b.settings.name),
@@ -122,7 +122,7 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 		b.engine.report.log(noCall, slog.LevelWarn, "TLS certificates are not verified; use a CA file outside tests")
 	}
 	b.engine.start(elapsed(), target.addresses)
-	b.spawn(b.runTimers)
+	b.goroutines.Go(b.runTimers)
 	return b, nil
 }
 
@@ -159,14 +159,6 @@ func signal(c chan<- struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
-}
-
-func (b *Broker) spawn(f func()) {
-	b.goroutines.Add(1)
-	go func() {
-		defer b.goroutines.Done()
-		f()
-	}()
 }
 
 func (b *Broker) runTimers() {

@@ -220,9 +220,7 @@ func TestNodeManyGoroutinesExcludeEachOther(t *testing.T) {
 	inside <- 0
 	var group sync.WaitGroup
 	for i := range 16 {
-		group.Add(1)
-		go func() {
-			defer group.Done()
+		group.Go(func() {
 			for range 25 {
 				err := brokers[i%2].WithLock(t.Context(), t.Name(), func(_ context.Context, ticket *ticketing.Ticket) error {
 					select {
@@ -240,7 +238,7 @@ func TestNodeManyGoroutinesExcludeEachOther(t *testing.T) {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	group.Wait()
 }
@@ -305,7 +303,7 @@ func TestNodeRefusesContradictoryOptions(t *testing.T) {
 		"note":  {ticketing.Note("\xff")},
 	} {
 		_, err := broker.LockAll(t.Context(), []string{"a", "b"}, options...)
-		if failure := new(*ticketing.Error); !errors.As(err, failure) || (*failure).Field != field {
+		if failure, ok := errors.AsType[*ticketing.Error](err); !ok || failure.Field != field {
 			t.Errorf("%s: got %v", field, err)
 		}
 	}

@@ -67,7 +67,7 @@ func (b *Broker) connect(sl *slot) {
 	defer c.close()
 	var s *session
 	if b.do(func(e *engine) { s = e.opened(sl, g, c) }); s != nil {
-		b.spawn(func() { b.writeLoop(c, s) })
+		b.goroutines.Go(func() { b.writeLoop(c, s) })
 		b.readLoop(c, s)
 	}
 }
@@ -93,7 +93,7 @@ func (b *Broker) open(sl *slot, t target) (c *connection, g greeting, failure *E
 	c.closed, c.cancel = context.WithCancel(b.running)
 	// Closing the TLS stream instead could block, because that writes an alert.
 	closed := c.closed
-	b.spawn(func() {
+	b.goroutines.Go(func() {
 		<-closed.Done()
 		socket.Close()
 	})
@@ -185,11 +185,11 @@ func (c *connection) secure(config *tls.Config, host, tlsSource string) *Error {
 	c.stream = stream
 	c.socket.SetDeadline(time.Now().Add(stepTimeout))
 	err := stream.Handshake()
-	if untrusted := new(*tls.CertificateVerificationError); errors.As(err, untrusted) {
+	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		failure := newError(ErrIO, "its certificate is not trusted: %v; set tls%s to the cluster's ca.pem, and use an "+
-			"address that the certificate names", (*untrusted).Err, tlsSource)
-		var invalid x509.CertificateInvalidError
-		failure.expired = errors.As(err, &invalid) && invalid.Reason == x509.Expired
+			"address that the certificate names", untrusted.Err, tlsSource)
+		invalid, ok := errors.AsType[x509.CertificateInvalidError](err)
+		failure.expired = ok && invalid.Reason == x509.Expired
 		return failure
 	} else if err != nil {
 		return newError(ErrNotConnected, "the TLS handshake failed: %v; check that the node uses TLS, or turn off tls%s",

@@ -38,7 +38,7 @@ func (b *Broker) resolve(host string) ([]netip.Addr, error) {
 	}
 	if n.pending == nil {
 		n.pending = make(chan struct{})
-		b.spawn(func() { r.lookUp(b.running, host, n) })
+		b.goroutines.Go(func() { r.lookUp(b.running, host, n) })
 	}
 	pending := n.pending
 	var patience <-chan time.Time

@@ -290,7 +290,7 @@ func TestRedialsOfARestartedLeaderResetTheBackoff(t *testing.T) {
 	sl, before := e.slots[0], dials
 	sl.backoff = backoffMax
 	for range fastHunts {
-		e.opened(sl, greeting{Banner: wire.Banner{Node: e.leader}}, &pipe{})
+		e.opened(sl, greeting{Node: e.leader}, &pipe{})
 		e.hunt()
 	}
 	if dials-before != fastHunts || sl.backoff != 0 {

@@ -1,6 +1,6 @@
 module box-office
 
-go 1.24
+go 1.27
 
 require ticketing v0.0.0
 

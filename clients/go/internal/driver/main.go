@@ -78,11 +78,7 @@ func main() {
 	var closing sync.WaitGroup
 	for _, value := range objects.Range {
 		if broker, ok := value.(*ticketing.Broker); ok {
-			closing.Add(1)
-			go func() {
-				defer closing.Done()
-				broker.Close()
-			}()
+			closing.Go(func() { broker.Close() })
 		}
 	}
 	closing.Wait()

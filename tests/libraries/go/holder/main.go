@@ -103,8 +103,8 @@ func main() {
 		case "commit":
 			err = own.commit()
 		}
-		if stale := new(*fencing.StaleTokenError); errors.As(err, stale) {
-			answer = fmt.Sprintf("stale %s %d", (*stale).Key, (*stale).Mark)
+		if stale, ok := errors.AsType[*fencing.StaleTokenError](err); ok {
+			answer = fmt.Sprintf("stale %s %d", stale.Key, stale.Mark)
 		} else if err != nil {
 			answer = fmt.Sprintf("error %q", err)
 		}
