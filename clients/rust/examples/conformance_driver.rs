@@ -387,10 +387,11 @@ impl Driver {
         let inside = call["inside"].as_u64().and_then(|ticket| locked(&self.callers).get(&ticket).cloned());
         let mut work: Work = Box::pin(self.clone().do_call(call));
         let starts_own_task = is_lock && inside.is_none();
-        if inside.is_none() && !is_lock {
-            if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                return answer(&id, result);
-            }
+        if inside.is_none()
+            && !is_lock
+            && let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
+            return answer(&id, result);
         }
         let caller = inside.unwrap_or_else(|| self.new_caller());
         let number = id.as_u64().unwrap_or(0);

@@ -115,10 +115,10 @@ pub(crate) async fn request(
 ) -> Result<Outcome, TicketError> {
     let wait_end = if args.wait == 0 { 0 } else { args.claim.deadline };
     // A try-acquire would find its key still held by a release that no caller waited for.
-    if args.wait == 0 {
-        if let Some(watch) = handle.with(|core| core.dispatcher.retries.watch_releases(&args.claim.keys)) {
-            handle.confirmed(watch, OWN_RELEASE).await;
-        }
+    if args.wait == 0
+        && let Some(watch) = handle.with(|core| core.dispatcher.retries.watch_releases(&args.claim.keys))
+    {
+        handle.confirmed(watch, OWN_RELEASE).await;
     }
     let (mut retries, mut overtime) = (0, Overtime::default());
     loop {

@@ -54,7 +54,7 @@ impl ExitFlush {
         }
         if session == self.session {
             socket.send(&std::mem::take(&mut self.payload));
-            self.socket = Some(socket).filter(|_| !self.closed);
+            self.socket = (!self.closed).then_some(socket);
         }
     }
 

@@ -23,7 +23,7 @@ pub fn key_of(prefix: &str, name: &str) -> Result<String, TicketError> {
         return Ok(plain);
     }
     let digest = Sha256::digest(Vec::from_iter(name.encode_utf16().flat_map(u16::to_be_bytes)));
-    let suffix = format!("~{}", &format!("{digest:x}")[..32]);
+    let suffix = format!("~{}", String::from_iter(digest[..16].iter().map(|byte| format!("{byte:02x}"))));
     if !is_key(&format!("{prefix}{suffix}")) {
         return Err(invalid("prefix", quoted(prefix), "at most 95 bytes of UTF-8 without space, CR and LF"));
     }

@@ -59,6 +59,7 @@ impl Once {
     ///
     /// The call waits up to five seconds for the leader to confirm the key's release, so the process may be frozen as
     /// soon as it returns. Without that confirmation it logs a warning, and finished work still returns its result.
+    /// The call keeps the result during that wait, so in a spawned task the result must be `Send`.
     ///
     /// As under any lock, the work must watch [`Ticket::wait_lost`]. Dropping the future drops the work, and the
     /// run stays taken.
@@ -73,10 +74,11 @@ impl Once {
         let Some(ticket) = self.take().await? else { return Ok(None) };
         let result = work(&ticket).await;
         // After a loss there is nothing to wait for, and a closing broker sends the release of a dropped ticket.
-        if !ticket.lost() && !self.handle.with(|core| core.pool.closing) {
-            if let Err(error) = ticket.release().await {
-                log!(Warn, "{error}");
-            }
+        if !ticket.lost()
+            && !self.handle.with(|core| core.pool.closing)
+            && let Err(error) = ticket.release().await
+        {
+            log!(Warn, "{error}");
         }
         Ok(Some(result))
     }

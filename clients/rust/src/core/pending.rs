@@ -124,16 +124,16 @@ impl Pending {
     /// If a token has both an extension and a release in flight, an `N` belongs to the extension. The extension
     /// was sent first, because a ticket cannot be extended once its release has begun.
     pub(crate) fn match_reply(&mut self, opcode: u8, number: u64, key: &str) -> Matched {
-        if opcode != RELEASED {
-            if let Some(echo) = self.extended(number, key) {
-                return echo;
-            }
+        if opcode != RELEASED
+            && let Some(echo) = self.extended(number, key)
+        {
+            return echo;
         }
         let ident = (number, Key::from(key));
-        if opcode != EXTENDED {
-            if let Some(open) = self.open.remove(&ident) {
-                return Matched::Retries(open.retries);
-            }
+        if opcode != EXTENDED
+            && let Some(open) = self.open.remove(&ident)
+        {
+            return Matched::Retries(open.retries);
         }
         if self.take_abandoned(&ident) { Matched::Abandoned } else { Matched::Unknown }
     }

@@ -142,10 +142,10 @@ impl Retries {
         if response.is_unconfirmed() {
             self.mark_uncertain(retry.expires_by);
         }
-        if response == Response::Missing {
-            if let Some(session) = retry.session.and_then(|id| env.pool.sessions.get_mut(&id)) {
-                session.forget(id, &retry);
-            }
+        if response == Response::Missing
+            && let Some(session) = retry.session.and_then(|id| env.pool.sessions.get_mut(&id))
+        {
+            session.forget(id, &retry);
         }
         if let Some(ticket) = retry.ticket {
             match retry.operation {

@@ -380,7 +380,7 @@ impl World {
                 let key = format!("key-{}", self.random.below(KEYS));
                 let wait = if self.random.below(8) == 0 { 0 } else { 3 };
                 let wait_end = if wait == 0 { 0 } else { self.now + wait * SECOND };
-                let claim = Claim { resumable: number % 2 == 0, ..key.as_str().into() };
+                let claim = Claim { resumable: number.is_multiple_of(2), ..key.as_str().into() };
                 let request = self.core.acquire(claim, wait_end, self.lease, false, self.now).expect("room");
                 let drop_at = match self.random.below(3) {
                     0 => Some(self.now + self.random.below(4) * MILLISECOND),
