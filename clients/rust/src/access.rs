@@ -1,6 +1,8 @@
 //! How a broker reaches its cluster: the addresses, client token and TLS mode, which can follow `client.toml`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio_rustls::TlsConnector;
 
 use crate::arguments;
 use crate::config::{Connection, Source};
@@ -20,9 +22,11 @@ struct State {
     source: Option<Source>,
     target: Target,
     mode: Tls,
-    tls: Option<Arc<Connector>>,
+    tls: Option<Connector>,
     /// The latest reason for ignoring the configuration, so that it is logged once.
     problem: String,
+    /// The latest readable configuration may describe another cluster, and so may the CA file beside it.
+    foreign: bool,
 }
 
 impl Access {
@@ -41,9 +45,10 @@ impl Access {
         self.state().target.clone()
     }
 
-    /// `None` without TLS.
-    pub(crate) fn tls(&self) -> Option<Arc<Connector>> {
-        self.state().tls.clone()
+    /// The connector for one connection attempt, or `None` without TLS.
+    pub(crate) fn tls(&self) -> Option<TlsConnector> {
+        let state = self.state();
+        state.tls.as_ref().map(|tls| tls.current(!state.foreign))
     }
 
     /// Reads the configuration again, and returns the target if it has changed. A file changes nothing if it is
@@ -55,25 +60,26 @@ impl Access {
         let is_known = |address: &String| before.addresses.contains(address) || known.contains(address);
         let problem = match state.read() {
             Ok((addresses, _)) if !addresses.iter().any(is_known) => {
-                let problem = format!(
+                state.foreign = true;
+                format!(
                     "the configuration now lists {}, and none of these is a known address of this cluster; restart \
                      the program to move it to another cluster",
                     addresses.join(", ")
-                );
-                if problem != state.problem {
-                    log!(Error, "{KEEPING}: {problem}");
-                }
-                problem
+                )
             }
             read => {
+                state.foreign &= read.is_err();
                 let applied = read.and_then(|(addresses, found)| state.apply(addresses, found, false));
-                let problem = applied.err().map(|error| error.to_string()).unwrap_or_default();
-                if !problem.is_empty() && problem != state.problem {
-                    log!(Warn, "{KEEPING}: {problem}");
-                }
-                problem
+                applied.err().map(|error| error.to_string()).unwrap_or_default()
             }
         };
+        if !problem.is_empty() && problem != state.problem {
+            if state.foreign {
+                log!(Error, "{KEEPING}: {problem}");
+            } else {
+                log!(Warn, "{KEEPING}: {problem}");
+            }
+        }
         state.problem = problem;
         (state.target != before).then(|| {
             log!(Info, "using the changed addresses or client token from the configuration");
@@ -104,7 +110,7 @@ impl State {
     fn apply(&mut self, addresses: Vec<String>, found: Connection, first: bool) -> Result<(), TicketError> {
         let mode = found.tls.unwrap_or_default();
         if first || (mode != self.mode && mode.verifies()) {
-            self.tls = Connector::new(&mode).map_err(|error| self.blame(error))?.map(Arc::new);
+            self.tls = Connector::new(&mode).map_err(|error| self.blame(error))?;
             self.mode = mode;
         }
         let token = arguments::client_token(&found.token.unwrap_or_default());

@@ -38,7 +38,7 @@ pub(crate) async fn dial(
         .map_err(|error| failed(format!("cannot connect: {error}")))?;
     let Some(tls) = shared.access.tls() else { return Ok(Stream::Plain(tcp)) };
     let name = tls::server_name(host).map_err(|detail| CloseReason::new(CloseKind::Tls, detail))?;
-    match timeout(CONNECT_TIMEOUT, tls.current().connect(name, tcp)).await {
+    match timeout(CONNECT_TIMEOUT, tls.connect(name, tcp)).await {
         None => Err(failed(format!("the TLS handshake did not finish within {} s", CONNECT_TIMEOUT.as_secs()))),
         Some(Ok(stream)) => Ok(Stream::Tls(Box::new(stream))),
         Some(Err(error)) => Err(tls_failure(&error)),

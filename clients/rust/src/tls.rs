@@ -102,13 +102,13 @@ impl Connector {
         Ok(Some(Self { verified, ca_file, current: Mutex::new(Current { connector: build(roots)?, pem }) }))
     }
 
-    /// The connector for one connection attempt. It trusts what the CA file contains now.
+    /// The connector for one connection attempt. With `reread`, it trusts what the CA file contains now.
     ///
     /// An unusable file keeps the previous roots, because a copy may be in progress.
-    pub(crate) fn current(&self) -> TlsConnector {
+    pub(crate) fn current(&self, reread: bool) -> TlsConnector {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // Reading a pipe again could block for ever.
-        if let Some(path) = self.ca_file.as_ref().filter(|path| path.is_file() || !path.exists()) {
+        if let Some(path) = self.ca_file.as_ref().filter(|path| reread && (path.is_file() || !path.exists())) {
             let pem = read(path);
             if pem != current.pem {
                 // A new configuration also forgets the TLS sessions that the old roots verified.

@@ -27,7 +27,9 @@ fn the_introductory_example_runs_against_any_node() {
     };
     let Some(mut cluster) = Cluster::start_with(3, &[], without_token) else { return };
     let own = std::env::current_exe().expect("the path of this test");
-    let example = own.ancestors().nth(2).expect("the folder of the build").join("examples/document");
+    // Cargo does not promise how deep a test lies in the folder of the build.
+    let mut candidates = own.ancestors().map(|folder| folder.join("examples/document"));
+    let example = candidates.find(|path| path.is_file()).expect("the example, which `cargo test` builds");
     cluster.leader();
     for address in cluster.addresses() {
         let done = Command::new(&example).arg(address).output().expect("the example");
@@ -136,6 +138,26 @@ async fn a_running_broker_follows_its_ca_file() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_broker_keeps_its_ca_when_another_cluster_overwrites_its_files() {
+    let Some(cluster) = Cluster::start(1, &["--tls"]) else { return };
+    let Some(other) = Cluster::start(1, &["--tls"]) else { return };
+    let config = cluster.ca().with_file_name("application.toml");
+    let install = |cluster: &Cluster, address: &str| {
+        let settings = format!("addrs = '{address}'\ntoken = '{}'\ntls = 'application.pem'", cluster.token);
+        std::fs::write(&config, settings).unwrap();
+        std::fs::copy(cluster.ca(), config.with_extension("pem")).unwrap();
+    };
+    let proxy = Proxy::start(cluster.nodes[0].address.clone());
+    install(&cluster, &proxy.address);
+    let broker = TicketBroker::builder().config(&config).connect().expect("a broker");
+    let before = broker.lock("before").wait(TIMEOUT).await.unwrap();
+    install(&other, &other.nodes[0].address);
+    proxy.cut_all();
+    let after = broker.lock("after").wait(TIMEOUT).await.unwrap();
+    assert_eq!(after.domain(), before.domain());
 }
 
 /// Returns the error of one attempt, or `None` after releasing its ticket.
