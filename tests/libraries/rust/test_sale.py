@@ -32,27 +32,38 @@ GUIDE, SECTION = "clients/rust/README.md", "Sell a seat"
 CRATE = PROJECT / "clients/rust"
 MANIFEST = Path(__file__).with_name("shop") / "Cargo.toml"
 KEY = "seat/17"
-STATEMENTS = ["BEGIN", "SET LOCAL", "INSERT INTO ticketing_marks", "SELECT owner", "UPDATE seats", "COMMIT"]
+STATEMENTS = [
+    "BEGIN",
+    "SET LOCAL",
+    "INSERT INTO ticketing_marks",
+    "SELECT owner",
+    "UPDATE seats",
+    "CLOSE",
+    "COMMIT",
+]
+MISTAKES = """
+    let _ = match buyer {
+        "panics" => panic!(),
+        "commits" => db.execute("COMMIT").await,
+        "rolls-back" => db.execute("ROLLBACK").await,
+        "ignores-an-error" => db.execute("SELECT 1 / 0").await,
+        "notes-the-limit" => db.execute("UPDATE seats SET owner = current_setting('idle_in_transaction_session_timeout')
+            WHERE id = 17").await,
+        _ => return Ok(true),
+    };
+"""
 PATIENCE_S = 120
-
-
-def need_compiler():
-    if not rust_library().command:
-        missing(rust_library().missing, optional=True)
-    needed = tomllib.loads(MANIFEST.read_text())["package"]["rust-version"]
-    installed = run("rustc", "--version")
-    if int(installed.split(".")[1]) < int(needed.split(".")[1]):
-        missing(f"sqlx needs Rust {needed} or later", optional=True)
 
 
 @pytest.fixture(scope="module")
 def program(tmp_path_factory):
-    """The guide's two files. Only the port differs, and one buyer's name causes a panic after the write."""
-    need_compiler()
+    """The guide's two files. Only the port differs, and some buyers' names cause a mistake after the write."""
+    if not rust_library().command:  # A built driver shows that Cargo is installed and new enough.
+        missing(rust_library().missing, optional=True)
     sale, main = runbook.examples(GUIDE, SECTION, "rust,ignore")
     project = tmp_path_factory.mktemp("sqlx")
     (project / "src").mkdir()
-    (project / "src/sale.rs").write_text(changed(sale, "Ok(true)", 'assert_ne!(buyer, "panics"); Ok(true)'))
+    (project / "src/sale.rs").write_text(changed(sale, "Ok(true)", MISTAKES + "Ok(true)"))
     (project / "src/main.rs").write_text("#![deny(warnings)]\n" + changed(main, ":8080", ":0"))
     (project / "Cargo.toml").write_text(changed(MANIFEST.read_text(), "../../../../clients/rust", str(CRATE)))
     shutil.copy(MANIFEST.with_suffix(".lock"), project)
@@ -164,7 +175,7 @@ def disconnect(connection):
 
 
 def test_the_guide_has_the_reference_statement_and_the_tested_dependencies():
-    statement = sample("docs/reference/fencing-sql.md", "pg_advisory_xact_lock").rstrip(";\n")
+    statement = sample("docs/reference/fencing-sql.md", "pg_advisory_xact_lock").partition("'5s'")[0]
     assert statement.replace(":key", "$1").replace(":token", "$2") in sample(GUIDE, "const FENCE")
     tested = tomllib.loads(MANIFEST.read_text())["dependencies"]
     for name, options in tomllib.loads(*runbook.examples(GUIDE, SECTION, "toml")).items():
@@ -235,10 +246,19 @@ def test_a_sale_whose_lease_ends_during_the_commit_is_a_success(shop, db, node):
     assert owners(db) == ["anna"]
 
 
-def test_a_panic_stores_nothing_and_frees_the_seat(shop, db):
-    assert shop.buy("panics") == 503
+@pytest.mark.parametrize("buyer", ["panics", "commits", "rolls-back", "ignores-an-error"])
+def test_a_mistake_fails_stores_nothing_and_frees_the_seat(shop, db, buyer):
+    assert shop.buy(buyer) == 503
     assert shop.buy("ben") == 201
     assert owners(db) == ["ben"]
+
+
+@pytest.mark.parametrize(("server", "limit"), [("0", "5s"), ("1min", "5s"), ("4500ms", "4500ms")])
+def test_the_idle_limit_is_the_lease_unless_the_server_is_stricter(db, request, server, limit):
+    db.execute(f"ALTER DATABASE {db.info.dbname} SET idle_in_transaction_session_timeout = '{server}'")
+    request.addfinalizer(lambda: db.execute(f"ALTER DATABASE {db.info.dbname} RESET ALL"))
+    assert request.getfixturevalue("shop").buy("notes-the-limit") == 201
+    assert owners(db) == [limit]
 
 
 def test_a_shutdown_finishes_the_sale_of_a_buyer_who_has_left(shop, db, gate):
