@@ -3,6 +3,12 @@
 import gc
 import itertools
 import sys
+from opcode import opname
+
+
+def _enters_a_block(frame):
+    """Python runs no signal handler between a built-in `__enter__` and its block. Raising there would leak a lock."""
+    return opname[frame.f_code.co_code[frame.f_lasti - 2]] == "LOAD_SPECIAL"
 
 
 class Interrupter:
@@ -16,6 +22,7 @@ class Interrupter:
         if (
             event in ("call", "c_return")
             and frame.f_code is not Interrupter.run.__code__
+            and not (event == "c_return" and _enters_a_block(frame))
             and next(self._points) == 0
         ):
             self.raised_in = f"{event} in {frame.f_code.co_qualname}:{frame.f_lineno}"

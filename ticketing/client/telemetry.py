@@ -310,7 +310,7 @@ class Counters:
             return
         _uncounted.append((self, event))
         while _uncounted:
-            try:  # Not `with`: Python can run a signal handler between its entry and its body.
+            try:  # A signal handler can raise as soon as `acquire` returns.
                 if not _counting.acquire(blocking=False):
                     return
                 while _uncounted:

@@ -43,19 +43,13 @@ class WaitingCalls:
 
     def add(self, call: object, keys: tuple[bytes, ...], loop: Loop | None, limit: int) -> bytes | None:
         """Count a call on all of its keys, or on none and return the key that is full."""
-        try:  # Not `with`: Python can run a signal handler between its entry and its body.
-            _changing.acquire()
+        with _changing:
             if (full := self.full_key(keys, limit)) is None:
                 if loop is not None:
                     self.by_loop.setdefault(loop, {})[call] = keys
                 for key in keys:
                     self.by_key.setdefault(key, set()).add(call)
             return full
-        finally:
-            try:  # noqa: SIM105 - a signal could interrupt `suppress`
-                _changing.release()
-            except RuntimeError:  # a signal handler raised before this thread had the lock
-                pass
 
     def discard(self, call: object, keys: tuple[bytes, ...], loop: Loop | None) -> None:
         """Stop counting a call. It is safe to repeat this after an interruption."""
