@@ -1,10 +1,9 @@
-"""Run one suite of CPython's lock tests on the mutex. Like the client, this needs only the standard library."""
+"""Run one suite of CPython's lock tests on the mutex."""
 
 import itertools
+import runpy
 import sys
 import unittest
-
-from test import lock_tests
 
 from ticketing import TicketBroker
 from ticketing.units import SECOND
@@ -18,10 +17,10 @@ NOT_FOR_A_MUTEX = {
 }
 
 
-def run(broker, suite):
+def run(broker, source, suite):
     numbers = itertools.count()
 
-    class Tests(getattr(lock_tests, suite)):
+    class Tests(runpy.run_path(source)[suite]):
         def locktype(self):
             return broker.mutex(f"{suite}/{next(numbers)}", reentrant=suite == "RLockTests")
 
@@ -35,14 +34,14 @@ def run(broker, suite):
     return unittest.TextTestRunner().run(unittest.TestSuite(map(Tests, sorted(names))))
 
 
-def main(config, suite):
+def main(source, config, suite):
     # As the fixture `long_grace` does, so that a busy machine does not turn a short wait into an outage.
     for name, module in sys.modules.copy().items():
         if name.startswith("ticketing.client.") and "GRACE_NS" in vars(module):
             module.GRACE_NS = 10 * SECOND
     with TicketBroker.from_config(config) as broker:
         assert broker.wait_ready_sync(30)
-        result = run(broker, suite)
+        result = run(broker, source, suite)
     assert result.wasSuccessful()
     assert result.testsRun - len(result.skipped) >= 14
 

@@ -1,9 +1,8 @@
-"""CPython's own lock tests. Debian and conda-forge leave them out, so any Python on PATH that has them runs them."""
+"""CPython's own lock tests. If this Python's build leaves them out, it runs those of Debian's Python."""
 
-import os
-import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -14,16 +13,13 @@ from ticketing.testing import TemporaryNode
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-HAS_THE_TESTS = "import sys, test.lock_tests; sys.exit(sys.version_info < (3, 11))"
 
 
 @pytest.fixture(scope="module")
-def python():
-    on_path = (shutil.which("python3", path=folder) for folder in os.get_exec_path())
-    for each in filter(None, (sys.executable, *on_path)):
-        if subprocess.run([each, "-c", HAS_THE_TESTS], capture_output=True, check=False).returncode == 0:
-            return each
-    return missing("no python3 on PATH has CPython's tests (Debian: apt-get install libpython3.11-testsuite)")
+def source():
+    own = Path(sysconfig.get_path("stdlib")).glob("test/lock_tests.py")
+    found = [*own, *Path("/usr/lib").glob("python3*/test/lock_tests.py")]
+    return found[0] if found else missing("CPython's tests are not installed; .ci/install-packages has them")
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +29,7 @@ def node():
 
 
 @pytest.mark.parametrize("suite", ["LockTests", "RLockTests"])
-def test_cpythons_own_tests_pass(python, node, suite):
-    command = [python, "-m", "tests.client.cpython_lock_tests", node.config, suite]
+def test_cpythons_own_tests_pass(source, node, suite):
+    command = [sys.executable, "-m", "tests.client.cpython_lock_tests", source, node.config, suite]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,5 +1,6 @@
 """An unprivileged user with an empty home directory and a terminal."""
 
+import contextlib
 import os
 import pty
 import pwd
@@ -8,9 +9,12 @@ import select
 import shutil
 import signal
 import subprocess
+import sys
 import termios
 import time
+from pathlib import Path
 
+from tests.support.needs import missing
 from tests.support.own_network import shared_network
 from tests.support.source_tree import PROJECT, copy_sources
 
@@ -29,6 +33,20 @@ def unprivileged():
         return {}
     nobody = pwd.getpwnam("nobody")
     return {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+
+
+def public_python():
+    """Return an interpreter of this version that the unprivileged user can run. Root's own may be in its home."""
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    on_path = (shutil.which(name, path=folder) for folder in os.get_exec_path())
+    for each in filter(None, (sys.executable, *on_path)):
+        python = Path(each).resolve()
+        with contextlib.suppress(OSError, subprocess.CalledProcessError):
+            subprocess.run(
+                [python, "-c", "import venv"], cwd="/", check=True, capture_output=True, **unprivileged()
+            )
+            return python
+    return missing(f"no {name} on PATH can be run by the user nobody")
 
 
 class NewUser:

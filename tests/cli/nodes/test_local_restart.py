@@ -1,11 +1,9 @@
 """`node restart` on real local nodes: interrupted, repeated, and run by root for another user."""
 
-import contextlib
 import json
 import os
 import pwd
 import signal
-import subprocess
 import sys
 from pathlib import Path
 from unittest import mock
@@ -14,6 +12,7 @@ import pytest
 
 from tests.support.cli_process import TIMEOUT_S
 from tests.support.needs import missing
+from tests.support.new_user import public_python
 from tests.support.waiting import until_sync
 from ticketing.cli.commands.node import restart
 from ticketing.config.directory.journal import lock_directory
@@ -67,18 +66,8 @@ def owner(cluster, monkeypatch):
         *(path for path in sys.path if path.endswith("site-packages")),
     ]
     cluster.environment["PYTHONPATH"] = os.pathsep.join(packages)
-    for python in (sys.executable, "/usr/bin/python3"):
-        with contextlib.suppress(OSError, subprocess.CalledProcessError):
-            subprocess.run(
-                [python, "-m", "ticketing", "--version"],
-                user=uid,
-                env=cluster.environment,
-                cwd="/",
-                check=True,
-            )
-            monkeypatch.setattr(sys, "executable", python)
-            return uid
-    return missing("the user nobody cannot run this installation")
+    monkeypatch.setattr(sys, "executable", str(public_python()))
+    return uid
 
 
 def test_root_runs_nodes_as_their_owner(cluster, owner):

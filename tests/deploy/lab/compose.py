@@ -14,7 +14,7 @@ for part in [0-9]; do
     tar -cC $part --exclude=./{{dev,usr/share/{{doc,locale,man}},var/lib/apt/lists}}/* \\
         --exclude=./usr/{{bin,lib}}/{{python,systemd}}* . | tar -xC root
 done
-tar -cC root . | docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - python:{layers.IMAGE_PYTHON}-slim
+tar -cC root . | docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - python:{layers.PYTHON}-slim
 """
 """No registry is reachable, so the lab's Debian stands in for the base image, without the large parts that it lacks."""
 PURE_PYTHON = {"docker build": "docker build --build-arg COMPILE=0"}

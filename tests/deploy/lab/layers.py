@@ -20,11 +20,9 @@ from tests.support.own_network import shared_network
 from tests.support.source_tree import PROJECT, copy_sources
 
 CACHE = Path(os.environ.get("TICKETING_TESTS_CACHE", "/var/cache/ticketing-tests"))
-RELEASE, PYTHON = "bookworm", "3.11"
-IMAGE_PYTHON = re.search(r"FROM python:([\d.]+)-slim", (PROJECT / "Dockerfile").read_text())[1]
-PACKAGES = (
-    "ca-certificates,dbus,iproute2,openssh-client,openssh-server,python3-venv,sudo,systemd,systemd-sysv"
-)
+RELEASE = "bookworm"
+PYTHON = re.search(r"FROM python:([\d.]+)-slim", (PROJECT / "Dockerfile").read_text())[1]
+PACKAGES = "ca-certificates,dbus,iproute2,openssh-client,openssh-server,sudo,systemd,systemd-sysv"
 COMPOSE = "docker-compose=5"
 KUBELET_PACKAGES = "catatonit containerd containernetworking-plugins runc"
 KUBERNETES = (
@@ -127,7 +125,7 @@ def in_overlay(lower, upper, script, *namespaces):
 
 
 def debian():
-    """Debian with systemd, sshd and Python, from debootstrap's default mirror or `DEBIAN_MIRROR`."""
+    """Debian with systemd and sshd, from debootstrap's default mirror or `DEBIAN_MIRROR`."""
 
     def build(root):
         mirror = os.environ.get("DEBIAN_MIRROR", "").split()
@@ -142,7 +140,7 @@ def wheels():
     """Lets `pip install .` work without a network."""
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    return cached("wheels", (PYTHON, wanted), lambda root: _download_wheels(root, PYTHON, *wanted))
+    return cached("wheels", (PYTHON, wanted), lambda root: _download_wheels(root, *wanted))
 
 
 def pinned_wheels():
@@ -150,18 +148,29 @@ def pinned_wheels():
     pins = PROJECT / "constraints.txt"
 
     def build(root):
-        _download_wheels(root, IMAGE_PYTHON, "--no-deps", "--requirement", pins)
+        _download_wheels(root, "--no-deps", "--requirement", pins)
 
-    return cached("pinned", (IMAGE_PYTHON, pins.read_text()), build)
+    return cached("pinned", (PYTHON, pins.read_text()), build)
 
 
 def image_python():
     """The Dockerfile's version of Python, in /usr/local as in the real base image."""
 
     def build(root):
-        _from_conda_forge(root, "/usr/local", f"python={IMAGE_PYTHON}")
+        _from_conda_forge(root, "/usr/local", f"python={PYTHON}")
 
-    return cached("python", IMAGE_PYTHON, build)
+    return cached("python", PYTHON, build)
+
+
+def host_python():
+    """Python where set-up.md installs it on Debian 12."""
+
+    def build(root):
+        _from_conda_forge(root, "/opt/python", f"python={PYTHON}")
+        (root / "usr/local/bin").mkdir(parents=True)
+        (root / f"usr/local/bin/python{PYTHON}").symlink_to(f"/opt/python/bin/python{PYTHON}")
+
+    return cached("host-python", PYTHON, build)
 
 
 def _from_conda_forge(root, prefix, *packages):
@@ -171,8 +180,8 @@ def _from_conda_forge(root, prefix, *packages):
     run("micromamba", "create", "--yes", *place, "--override-channels", "--channel", "conda-forge", *packages)
 
 
-def _download_wheels(root, python, *wanted):
-    options = ("--python-version", python, "--only-binary", ":all:", "--dest", root / "srv/wheels")
+def _download_wheels(root, *wanted):
+    options = ("--python-version", PYTHON, "--only-binary", ":all:", "--dest", root / "srv/wheels")
     run(sys.executable, "-m", "pip", "download", *options, *wanted)
     write(root, {"/etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n"})
 
@@ -236,7 +245,7 @@ def copy_source(target, commit=None):
 
 def installed(root, commands, commit=None):
     """Run the installation commands in a checkout, once for all machines. Return all layers, the top one first."""
-    lower = [wheels(), debian()]
+    lower = [wheels(), host_python(), debian()]
     copy_source(root / "srv/checkout", commit)
     in_overlay(lower, root, f"cd /srv/checkout\n{commands}", "--net")
     return [root, *lower]

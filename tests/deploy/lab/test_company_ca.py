@@ -27,7 +27,7 @@ PEBBLE = {
     "certificateValidityPeriod": 86_400,
 }
 FETCH_ROOT = (
-    "SSL_CERT_FILE=/srv/https-ca.pem python3 -c"
+    "SSL_CERT_FILE=/srv/https-ca.pem /opt/ticketing/bin/python -c"
     f' \'import urllib.request as web; web.urlretrieve("https://{CA}:15000/roots/0", "root.pem")\''
 )
 

@@ -1,12 +1,11 @@
 """The README and the getting-started page run unedited, for an ordinary user, from an installed wheel.
 
-`make test-bounds` runs these tests with TESTS_LOWEST_BOUNDS set. TESTS_PYTHON names another interpreter.
+`make test-bounds` runs these tests with TESTS_LOWEST_BOUNDS set.
 """
 
 import os
 import shutil
 import signal
-import sys
 import tempfile
 import tomllib
 from pathlib import Path
@@ -15,7 +14,14 @@ import pytest
 
 from tests.support.cluster import port_is_free
 from tests.support.needs import missing
-from tests.support.new_user import PROJECT, NewUser, code_blocks, follow_getting_started, follow_the_readme
+from tests.support.new_user import (
+    PROJECT,
+    NewUser,
+    code_blocks,
+    follow_getting_started,
+    follow_the_readme,
+    public_python,
+)
 from ticketing.server.state_dir import running_pid
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
@@ -26,12 +32,8 @@ DEFAULT_PORTS = [first + node for first in (5225, 6225, 7225) for node in range(
 
 @pytest.fixture(scope="module")
 def installed():
-    # Root's own interpreter may be in a directory that other users cannot read.
-    name = os.environ.get("TESTS_PYTHON") or ("/usr/bin/python3" if os.geteuid() == 0 else sys.executable)
-    python = shutil.which(name)
-    assert python, f"{name} is not installed"
     with tempfile.TemporaryDirectory() as home:
-        user = NewUser(Path(home), Path(python).resolve())
+        user = NewUser(Path(home), public_python())
         if os.environ.get("TESTS_LOWEST_BOUNDS"):
             bounds = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
             (user.home / "lowest.txt").write_text("\n".join(bounds).replace(">=", "=="))

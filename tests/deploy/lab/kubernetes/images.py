@@ -39,7 +39,7 @@ grep -vE '^(mypy|ast_serialize|librt)' /constraints.txt > /pins.txt
 cd /
 parts=$(echo bin etc lib* node opt sbin tmp usr)
 set -f
-tar -cf base.tar --exclude=usr/share/* --exclude=usr/lib/python3* --exclude=usr/bin/python3* --exclude=usr/lib/systemd \
+tar -cf base.tar --exclude=usr/share/* --exclude=usr/lib/systemd \
     --exclude=usr/local/include --exclude=usr/local/share --exclude=usr/local/conda-meta --exclude=*.a \
     --exclude=libicu* --exclude=libpython* --exclude=gconv --exclude=site-packages/pip --exclude=setuptools $parts
 """
