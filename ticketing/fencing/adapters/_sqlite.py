@@ -19,7 +19,7 @@ class Sqlite(Adapter):
 
     def __init__(self, connection: Any, options: Options) -> None:
         super().__init__(connection, options)
-        # In this mode sqlite3 always keeps a transaction open. In others its methods may do nothing.
+        # In this mode sqlite3's methods keep a transaction open. In others they may do nothing.
         self._implicit = getattr(connection, "autocommit", None) is False
         self._restores_level = False
 
@@ -29,7 +29,7 @@ class Sqlite(Adapter):
             return list(cursor.execute(statement, parameters))
 
     def start(self, marks: Marks) -> None:
-        if not self._implicit:
+        if not self.connection.in_transaction:
             self.execute("BEGIN", {})
         self.fence(marks)
         self._watch()
