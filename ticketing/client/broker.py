@@ -496,7 +496,7 @@ class TicketBroker:
                     return note_origin(await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket))
                 except LockTimeout as error:
                     raise await inspection.explain_timeout(
-                        dispatcher, sent.keys, sent.started_ns, error
+                        dispatcher, sent.keys, sent.started_ns, sent.wait_ns, error
                     ) from None
             return note_origin(
                 await runtime.call(
@@ -537,7 +537,9 @@ class TicketBroker:
         try:
             return await acquire(dispatcher, sent, runtime.unconfirmed, new_ticket)
         except LockTimeout as error:
-            raise await inspection.explain_timeout(dispatcher, sent.keys, sent.started_ns, error) from None
+            raise await inspection.explain_timeout(
+                dispatcher, sent.keys, sent.started_ns, sent.wait_ns, error
+            ) from None
 
     @must_be_awaited
     async def release(self, key: str, token: int) -> bool:

@@ -10,12 +10,14 @@ from tests.conformance.library import Call
 from tests.conformance.scenarios.connections import DOUBT_S, serve
 from tests.conformance.scenarios.tls import tls_context
 from tests.conformance.scenarios.waiting import UNREACHABLE
-from tests.conformance.server import Server
+from tests.conformance.server import Request, Server
 from tests.conformance.wire import ACQUIRE
 
 SECTION = "the-holders-contract"
 CHECK_S = 0.5
 """How long a call waits for the leader's verdict."""
+BOUND_S = 6
+"""No call outlasts its wait by more."""
 
 
 async def verdict(call: Acquire | Call) -> tuple[str, bool]:
@@ -120,6 +122,47 @@ async def a_wait_ends_on_time_on_a_silent_network(ctx: Context) -> None:
             pass
         assert cancel.frame.number == sent.frame.number
         cancel.answer("N")
+
+
+async def fails_within_the_bound(call: Acquire, began: float, server: Server) -> None:
+    """The call's last request leaves after 4 s. With 5 s of its own for the reply, it would end after 9 s."""
+    assert await verdict(call) == ("indeterminate", True)
+    assert 5 <= now() - began < BOUND_S + 1.5
+    owner = [each.frame.number for each in server.log if each.frame.opcode in ACQUIRE][-1]
+    await server.until(
+        lambda: ("C", owner) in [(each.frame.opcode, each.frame.number) for each in server.log], "the cancel"
+    )
+
+
+@scenario("bounded-waits")
+async def a_try_that_is_sent_back_late_ends_within_the_bound(ctx: Context) -> None:
+    server, broker = await leader_and_broker(ctx)
+    began, lock = now(), broker.lock("key", wait=0)
+    first = await server.next(ACQUIRE)
+    await asyncio.sleep(first.at + 4 - now())
+    first.answer("V")
+    server.name_leader(server.address)
+    await fails_within_the_bound(lock, began, server)
+
+
+@scenario("bounded-waits")
+async def a_try_behind_a_slow_release_of_its_broker_ends_within_the_bound(ctx: Context) -> None:
+    def refuse_until_released(request: Request) -> None:
+        if request.frame.opcode == "R":
+            releases.append(request)
+        elif request.frame.opcode in ACQUIRE and not server.answered:
+            request.answer("T")
+
+    releases: list[Request] = []
+    server, broker = await leader_and_broker(ctx)
+    first = broker.lock("key", lease=120, confirm_release=False)
+    (await server.next(ACQUIRE)).grant(7)
+    server.answers = refuse_until_released
+    assert await (await first.ticket()).released()
+    began, lock = now(), broker.lock("key", wait=0)
+    await asyncio.sleep(4)
+    releases[-1].answer("R")
+    await fails_within_the_bound(lock, began, server)
 
 
 @scenario("bounded-waits")

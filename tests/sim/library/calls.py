@@ -37,8 +37,6 @@ class Call(calls.Call):
     ticket: Ticket | None = field(default=None, init=False)
     stalled: bool = field(default=False, init=False)
     """The application stalled while it waited, so the grant may have been old when it arrived."""
-    retried: bool = field(default=False, init=False)
-    """The library has called `on_retry`, after which the call may continue on another thread's sessions."""
     lost: bool = field(default=False, init=False)
     """The lease was lost when the work ended."""
     failed: bool = field(default=False, init=False)

@@ -1,4 +1,4 @@
-"""The check of waits allows what each fault explains, and no more."""
+"""The check of waits holds every call to one bound, and a call in a common step to less."""
 
 from collections import Counter
 from types import SimpleNamespace
@@ -58,7 +58,7 @@ class Process:
         self.wire.sent(frames.encode_w(self.current.wait_ns // S, 1, OWNER, [b"k"], 0, 0, 0))
 
     def release(self, key):
-        self.waits.releasing(TOKEN, SimpleNamespace(keys=(key,), retried=False))
+        self.waits.releasing([key])
         self.wire.sent(frames.encode_release(TOKEN, key))
 
     def reply(self, opcode, ident=OWNER):
@@ -102,25 +102,6 @@ def test_a_stall_in_the_handshake_explains_nothing_later_unless_the_dial_was_slo
     assert waiting(dial_ms=1000, stall_ms=2500).allowed_ms() == 2600
 
 
-@pytest.mark.parametrize(("later_ms", "allowed_ms"), [(0, 1200), (120, 100)])
-def test_a_refusal_may_be_explained_on_a_session_that_opens_with_it(later_ms, allowed_ms):
-    """Seed 106724: after a freeze, the library read the refusal, and then the first line of a slow handshake."""
-    process = Process()
-    slow = Wire(
-        process.world, "app", "slow", process.waits, Redials(process.world, pytest.fail), lambda _: None
-    )
-    process.sleep(1000)
-    slow.read(b"banner\n")
-    slow.sent(b"proof\n")
-    process.call(0)
-    process.send()
-    process.sleep(2500)
-    process.reply(frames.TIMEOUT)
-    process.sleep(later_ms)
-    slow.read(frames.KEEPALIVE)
-    assert process.allowed_ms() == allowed_ms
-
-
 def test_a_stall_in_the_name_look_up_makes_the_dial_slow():
     for idle_ms, allowed_ms in ((0, 2600), (200, 1600)):
         process = Process()
@@ -139,58 +120,13 @@ def test_a_stall_explains_only_its_part_after_the_deadline():
         assert process.allowed_ms() == allowed_ms
 
 
-def test_a_cancel_that_met_a_stall_gets_time_for_a_new_connection():
-    for stall_ms, allowed_ms in ((0, 1600), (6000, 8100)):
+def test_a_cancel_gets_a_grace_period_or_after_a_stall_the_bound():
+    for stall_ms, allowed_ms in ((0, 1600), (6000, 12000)):
         process = waiting()
         process.wire.closed()
-        process.waits.stalled(process.world.now + stall_ms * MS, only_the_loop=False)
+        if stall_ms:
+            process.waits.stalled(process.world.now + stall_ms * MS, only_the_loop=False)
         assert process.allowed_ms() == allowed_ms
-
-
-def test_a_request_that_was_lost_during_a_stall_gets_that_time_too_and_a_later_one_does_not():
-    for running_ms, allowed_ms in ((1, 2100), (200, 600)):
-        process = waiting()
-        process.waits.stalled(process.world.now + 2 * S, only_the_loop=False)
-        process.sleep(2000 + running_ms)
-        process.wire.closed()
-        assert process.allowed_ms() == allowed_ms
-
-
-@pytest.mark.parametrize(("retried", "allowed_ms"), [(False, 600), (True, 2100)])
-def test_only_a_call_that_may_have_changed_threads_outlasts_the_answer_to_its_cancel(retried, allowed_ms):
-    """Seed 101270: after `on_retry`, the call waited for its own cancel, on a thread without a session."""
-    process = waiting()
-    process.wire.closed()
-    process.current.retried = retried
-    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
-    process.sleep(6000)
-    process.reply(frames.RELEASED)
-    assert process.allowed_ms() == allowed_ms
-
-
-@pytest.mark.parametrize(("retried", "allowed_ms"), [(False, 600), (True, 2100)])
-def test_a_stall_after_the_answer_prolongs_the_other_copy_of_a_cancel(retried, allowed_ms):
-    """Seed 103918: the call's own thread had no session yet when the process froze."""
-    process = waiting()
-    process.wire.closed()
-    process.current.retried = retried
-    process.reply(frames.RELEASED)
-    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
-    process.sleep(6000)
-    assert process.allowed_ms() == allowed_ms
-
-
-@pytest.mark.parametrize("repeats", [False, True])
-def test_an_n_does_not_shorten_the_time_of_a_cancel(repeats):
-    """Seeds 103299 and 103339: the `N` answered an attempt that the library had given up."""
-    process = waiting()
-    process.wire.closed()
-    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
-    process.sleep(6200)
-    process.reply(frames.NOT_HELD)
-    if repeats:
-        process.wire.sent(frames.encode_cancel(OWNER, b"k"))
-    assert process.allowed_ms() == 1900
 
 
 @pytest.mark.parametrize(("took_ns", "is_stale"), [(0, True), (6 * S, False)])
@@ -206,30 +142,26 @@ def test_only_an_interrupted_read_hides_the_age_of_the_input_behind_it(took_ns, 
 
 def test_a_request_whose_write_failed_is_lost():
     """Seed 104892: the write met a reset, and the cancel followed only after a freeze."""
-    process = Process()
+    process = Process(node_ms=500)
     process.call(1)
     process.wire.failed_to_send(frames.encode_w(1, 1, OWNER, [b"k"], 0, 0, 0))
     process.wire.closed()
-    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
-    process.sleep(6000)
     assert process.allowed_ms() == 2100
 
 
 @pytest.mark.parametrize(("key", "allowed_ms"), [(b"k", 2100), (b"other", 1600)])
 def test_a_request_that_never_left_its_session_is_lost_too(key, allowed_ms):
     """Seed 103459: the session closed before its next write, so only the cancel showed the request."""
-    process = Process()
+    process = Process(node_ms=500)
     process.call(1)
     process.wire.sent(frames.encode_cancel(OWNER, key))
-    process.waits.stalled(process.world.now + 6 * S, only_the_loop=False)
-    process.sleep(6000)
     assert process.allowed_ms() == allowed_ms
 
 
 @pytest.mark.parametrize(
-    ("wait_s", "address", "allowed_ms"), [(0, "hinted:1", 3300), (0, "known:1", 2300), (1, "hinted:1", 600)]
+    ("wait_s", "address", "allowed_ms"), [(0, "hinted:1", 6000), (0, "known:1", 5000), (1, "hinted:1", 600)]
 )
-def test_only_the_first_look_up_of_a_name_restarts_the_search_of_a_try(wait_s, address, allowed_ms):
+def test_only_the_first_look_up_of_a_name_restarts_the_bound_of_a_try(wait_s, address, allowed_ms):
     """Seed 101607: a node named a leader that the broker had never dialled, and that dial got its full time."""
     process = Process()
     process.waits.dialled("known:1")
@@ -247,14 +179,14 @@ def test_a_blocked_loop_explains_no_late_blocking_call():
 
 
 def test_a_calm_cluster_explains_no_unsent_call():
-    for calm, allowed_ms in ((False, 3300), (True, 100)):
+    for calm, allowed_ms in ((False, 6000), (True, 100)):
         process = Process(calm=calm)
         process.call(0)
         assert process.allowed_ms() == allowed_ms
 
 
 def test_only_a_recent_release_of_the_same_key_explains_a_wait_after_a_refusal():
-    for key, age_ms, allowed_ms in ((b"k", 0, 8300), (b"other", 0, 200), (b"k", 6000, 200)):
+    for key, age_ms, allowed_ms in ((b"k", 0, 6000), (b"other", 0, 200), (b"k", 6100, 200)):
         process = Process()
         process.release(key)
         process.sleep(age_ms)
@@ -264,32 +196,14 @@ def test_only_a_recent_release_of_the_same_key_explains_a_wait_after_a_refusal()
         assert process.allowed_ms() == allowed_ms
 
 
-@pytest.mark.parametrize(("repeat", "allowed_ms"), [("none", 200), ("later", 8300), ("elsewhere", 8300)])
-def test_a_repeated_release_stays_open(repeat, allowed_ms):
-    """Seeds 104883 and 105118: the reply answered one attempt, and the library waited for another."""
-    process = Process()
-    process.release(b"k")
-    process.sleep(2000)
-    if repeat == "elsewhere":
-        process.connect()
-        process.wire.sent(frames.encode_release(TOKEN, b"k"))
-    process.reply(frames.NOT_HELD, TOKEN)
-    if repeat == "later":
-        process.wire.sent(frames.encode_release(TOKEN, b"k"))
-    process.sleep(500)
-    process.call(0)
-    process.send()
-    process.reply(frames.TIMEOUT)
-    assert process.allowed_ms() == allowed_ms
-
-
-def test_a_call_cannot_follow_redirects_for_ever():
-    process = waiting()
-    for _ in range(250):
+@pytest.mark.parametrize("wait_s", [0, 1])
+def test_no_series_of_steps_outlasts_the_bound(wait_s):
+    process = waiting(wait_s)
+    for _ in range(10 * wait_s + 58):
         process.sleep(100)
         process.reply(frames.NOT_LEADING)
         process.send()
-    assert process.failed == {ON_TIME}
+    assert process.allowed_ms() == 200
 
 
 @pytest.mark.parametrize(("running_ms", "is_excused"), [(1, True), (200, False)])

@@ -170,7 +170,7 @@ class Workload:
         finally:
             self._scenario.holders.leaving(call)
             if not call.confirms:
-                self._app.waits.releasing(call.token, call)
+                self._app.waits.releasing(call.keys)
 
     async def _work(self, call: Call, ticket: Ticket) -> None:
         """Hold the lock for a moment, or for longer than a short lease."""
@@ -207,17 +207,13 @@ class Workload:
     def _lock_for(self, call: Call) -> Lock:
         rng = self._rng
         keys = [key.decode() for key in call.keys]
-
-        def on_retry(_error: Exception) -> None:
-            call.retried = True
-
         options = {
             "wait": call.wait_ns / S,
             "lease": call.lease,
             "cancel_on_loss": call.stops_on_loss,
             "confirm_release": call.confirms,
             "min_work_budget": rng.choice((0, 0, 0.5)),
-            "on_retry": rng.choice((None, None, on_retry)),
+            "on_retry": rng.choice((None, None, lambda _error: None)),
             "max_waiting": rng.choice((None, None, None, 100)),
         }
         if call.kind == "set":

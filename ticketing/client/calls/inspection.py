@@ -24,6 +24,7 @@ from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.inspections import Response
 from ticketing.client.net.requests import Extension
 from ticketing.client.net.retries import RETRY_NS
+from ticketing.client.net.timeouts import LATE_NS
 from ticketing.protocol.fields import WATCH_S, escaped
 from ticketing.protocol.frames import AT_ONCE, BUSY, DENIED
 from ticketing.protocol.inspection import KeyInfo
@@ -103,15 +104,17 @@ async def adopt(key: bytes, token: int, lease_s: int, dispatcher: Dispatcher) ->
 
 
 async def explain_timeout(
-    dispatcher: Dispatcher, keys: tuple[bytes, ...], began_ns: int, plain: LockTimeout
+    dispatcher: Dispatcher, keys: tuple[bytes, ...], began_ns: int, wait_ns: int, plain: LockTimeout
 ) -> LockTimeout:
     """Return a timeout that names the holder or the blocking key if the leader says so at once, or else this one."""
     session = dispatcher.pool.leader_session
     if plain.unavailable or isinstance(plain, ServerBusy) or session is None:
         return plain
-    futures = dispatcher.explanations.ask(session, keys, began_ns, dispatcher.clock())
+    now = dispatcher.clock()
+    futures = dispatcher.explanations.ask(session, keys, began_ns, now)
     if not all(map(asyncio.Future.done, futures)):
-        await asyncio.wait(futures, timeout=EXPLAIN_S + session.round_trip_ns / SECOND)
+        left_ns = max(began_ns + wait_ns + LATE_NS - now, 0)
+        await asyncio.wait(futures, timeout=EXPLAIN_S + min(session.round_trip_ns, left_ns) / SECOND)
     answers = [info for future in futures if future.done() and isinstance(info := future.result(), KeyInfo)]
     found = [info for info in answers if info.holders] or [info for info in answers if info.blocked_by]
     if not found:

@@ -18,6 +18,7 @@ from ticketing.client.net.requests import (
     NOT_GRANTED,
     SENT,
     SILENT,
+    UNANSWERED,
     Acquire,
     Carrier,
 )
@@ -32,11 +33,16 @@ async def end_wait(dispatcher: Dispatcher, request: Acquire, *, serving: bool) -
         return request.outcome
     assert request.session is not None
     outcome = SILENT
-    # The session has already allowed for the leader's own timeout, but a leader that is `serving` may be behind.
-    if serving:
+    if not request.wait_end_ns:
+        request.future, outcome = dispatcher.loop.create_future(), UNANSWERED
+        while request.state == SENT and (now := dispatcher.clock()) < request.limit(now):
+            await _wait(dispatcher, request.limit_ns, request.future)
+    elif serving:
+        # The session has already allowed for the leader's own timeout, but this leader may be behind.
         request.future, check = dispatcher.loop.create_future(), request.session.check_leader(request)
-        while await _is_behind(dispatcher, request.session, request.future, check):
-            pass  # The session's response timeout bounds this.
+        while await _is_behind(dispatcher, request, request.session, request.future, check):
+            if (now := dispatcher.clock()) >= request.limit(now):
+                break
         # `acquire` promises `Indeterminate` if the leader owed it a response.
         if _passed(check) and request.claim:
             outcome = NOT_GRANTED
@@ -52,7 +58,7 @@ async def check_busy(dispatcher: Dispatcher, request: Acquire) -> None:
     passed = False
     if (session := dispatcher.pool.leader_session) is not None:
         check = session.check_leader(request)
-        passed = await _is_behind(dispatcher, session, check) or _passed(check)
+        passed = await _is_behind(dispatcher, request, session, check) or _passed(check)
     if not (passed or dispatcher.closing):
         request.outcome = BUSY_WITHOUT_QUORUM
 
@@ -61,14 +67,24 @@ def _passed(check: asyncio.Future[Response]) -> bool:
     return check.done() and check.result() not in (None, NOT_LEADING)
 
 
-async def _is_behind(dispatcher: Dispatcher, session: Carrier, *futures: asyncio.Future[Any]) -> bool:
+async def _is_behind(
+    dispatcher: Dispatcher, request: Acquire, session: Carrier, *futures: asyncio.Future[Any]
+) -> bool:
     """Wait one grace period for any of the futures. Return True if none is done although the leader serves."""
+    now = dispatcher.clock()
+    until_ns = min(now + GRACE_NS + session.round_trip_ns, request.limit(now))
+    read_ns = await _wait(dispatcher, until_ns, *futures)
+    return not any(future.done() for future in futures) and session.is_serving(read_ns)
+
+
+async def _wait(dispatcher: Dispatcher, until_ns: int, *futures: asyncio.Future[Any]) -> int:
+    """Wait for any of the futures. After a timeout, return when the sockets were last read."""
     # Unlike a loop timer, this one reads the sockets after a freeze.
     expired: asyncio.Future[int] = dispatcher.loop.create_future()
     timer = DeadlineTimer(dispatcher.loop, dispatcher.clock, lambda now: complete(expired, now))
-    timer.wake_by(dispatcher.clock() + GRACE_NS + session.round_trip_ns)
+    timer.wake_by(until_ns)
     try:
         await asyncio.wait([expired, *futures], return_when=asyncio.FIRST_COMPLETED)
     finally:
         timer.stop()
-    return not any(future.done() for future in futures) and session.is_serving(timer.read_ns)
+    return timer.read_ns

@@ -44,6 +44,7 @@ from ticketing.client.net.direct import DirectConnection
 from ticketing.client.net.dispatcher import Dispatcher
 from ticketing.client.net.requests import GRACE_NS, UNANSWERED, Acquire, Claim, Retryable
 from ticketing.client.net.retries import RETRY_NS
+from ticketing.client.net.timeouts import LATE_NS
 from ticketing.client.options import arguments
 from ticketing.client.runtime.runtime import Runtime
 from ticketing.client.system.futures import post, running_loop
@@ -345,6 +346,8 @@ class LockCall:
                 if request is None and claim.cancel is not None:
                     await self._confirm(dispatcher, claim.cancel)
                     claim.cancel, request = None, self._next_request(dispatcher.clock(), shortest_ns=MS)
+                    assert request is not None
+                    request.limit_ns = self._deadline_ns + LATE_NS
                 request = request or self._next_request(dispatcher.clock())
                 if request is None:
                     break
@@ -401,8 +404,9 @@ class LockCall:
             return plain
         if self._nested:
             return LockTimeout(f"{plain}: {self._nested}")
-        began_ns = self._deadline_ns - self._options.wait_ns
-        explained = await explain_timeout(dispatcher, self._claim.keys, began_ns, plain)
+        wait_ns = self._options.wait_ns
+        began_ns = self._deadline_ns - wait_ns
+        explained = await explain_timeout(dispatcher, self._claim.keys, began_ns, wait_ns, plain)
         if not (hint := self._parent_hint()):
             return explained
         error = LockTimeout(f"{explained}: {hint}")

@@ -63,7 +63,8 @@ class UnconfirmedReleases:
             if release.deadline_ns - RETRY_NS <= refused.started_ns and concerns(keys)
         ]
         if earlier:
-            return await all_answered(earlier, RETRY_NS / SECOND)
+            now = self._settings.clock()
+            return await all_answered(earlier, min(RETRY_NS, refused.limit(now) - now) / SECOND)
         # A request that waited in the queue was refused only at the end of its wait.
         since_ns = max(refused.sent_ns, refused.wait_end_ns if refused.outcome == TIMEOUT else 0)
         answered = self._answered.copy()

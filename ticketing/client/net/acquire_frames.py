@@ -47,6 +47,8 @@ def encode_acquire(session: Carrier, request: Acquire, random_bits: int, now: in
             wait_ms = -((now - end_ns) // MS)
         if end_ns >= request.call_end_ns:
             request.wake_ns = end_ns + GRACE_NS + session.round_trip_ns
+            if request.wake_ns > request.limit_ns:
+                request.wake_ns = min(request.wake_ns, request.limit(now))
     owner = request.owner = random_bits | OWNER_TOP_BIT
     request.sent_ns = now
     request.response_due_ns = now + wait * SECOND + RESPONSE_NS

@@ -115,6 +115,10 @@ class Dispatcher:
         self._timer.wake_by(self._held_until_ns(request))
 
     def _held_until_ns(self, request: Acquire) -> int:
+        until_ns = self._patience_ns(request)
+        return min(until_ns, request.limit(self.clock())) if until_ns > request.limit_ns else until_ns
+
+    def _patience_ns(self, request: Acquire) -> int:
         if request.in_backlog:  # It waits for the window, for as long as the leader serves.
             session = self.pool.leader_session
             stalls_at_ns = self._successor_due_ns if session is None else session.stalls_at_ns

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from ticketing.client.net.health import Health
 from ticketing.client.net.inspections import Response
+from ticketing.client.net.timeouts import FIRST_RESPONSE_NS, LATE_NS, RESPONSE_NS
 from ticketing.client.system.futures import complete
 from ticketing.protocol.frames import DENIED, EXTEND, NO_OPTIONS, Options
 from ticketing.units import MS, NEVER_NS, RATE_PER_MILLE, SECOND
@@ -47,6 +48,9 @@ OVERDUE = 10
 
 GRACE_NS = 500 * MS
 """How long after its wait a request may still get its response, or find a leader to be sent to."""
+
+_FROZEN_NS = 100 * MS
+"""A call's limit that is noticed this late passed while the process or its loop was frozen."""
 
 UNCONFIRMED = (UNANSWERED, DENIED)
 """Outcomes of a retryable request that say nothing about the grant, which may still be held."""
@@ -112,6 +116,7 @@ class Acquire:
         "leader_only",
         "lease",
         "limit_in_use",
+        "limit_ns",
         "outcome",
         "owner",
         "read_ns",
@@ -156,8 +161,10 @@ class Acquire:
         """0 for a try-acquire."""
         self.call_end_ns = self.wait_end_ns
         """Later than `wait_end_ns` if the call waits for longer than one request can."""
-        self.wake_ns = self.wait_end_ns or NEVER_NS
+        self.wake_ns = self.wait_end_ns or now + RESPONSE_NS
         """When the session wakes the caller with `STILL_OPEN`."""
+        self.limit_ns = NEVER_NS
+        """See `limit`. It is unknown until the call's first setback."""
         self.lease = lease
         self.budget_ns = budget_ns
         self.claim = claim
@@ -182,7 +189,8 @@ class Acquire:
         """Return the request that replaces this one after the server has refused it."""
         request = Acquire(self.key, self.wait_ns, self.lease, self.budget_ns, self.started_ns, self.claim)
         request.wait_end_ns, request.call_end_ns = self.wait_end_ns, self.call_end_ns
-        request.send_by_ns, request.wake_ns = self.send_by_ns, self.call_end_ns or NEVER_NS
+        request.send_by_ns, request.limit_ns = self.send_by_ns, self.limit(self.sent_ns)
+        request.wake_ns = self.call_end_ns or self.started_ns + RESPONSE_NS
         request.future = self.future.get_loop().create_future()
         request.first_ns = self.first_ns
         request.leader_only = True
@@ -191,7 +199,20 @@ class Acquire:
     def stop_waiting(self) -> None:
         """Turn an unsent request into a try-acquire."""
         self.wait_end_ns = self.call_end_ns = self.send_by_ns = 0
-        self.wake_ns = NEVER_NS
+        self.wake_ns = self.started_ns + self.wait_ns + RESPONSE_NS
+
+    def limit(self, now: int) -> int:
+        """Return when a call that has sent a request stops waiting for anything, however many steps it has taken.
+
+        Every later step ends at this time, so only a freeze lets it pass unnoticed. It then starts again.
+        """
+        if self.limit_ns == NEVER_NS:
+            # The first request is sent late after a slow name look-up, a freeze or a long backlog.
+            end_ns = self.call_end_ns or self.started_ns
+            self.limit_ns = max(end_ns + LATE_NS, self.sent_ns + FIRST_RESPONSE_NS)
+        if now > self.limit_ns + _FROZEN_NS:
+            self.limit_ns = now + LATE_NS
+        return self.limit_ns
 
     def settle(self, outcome: int, state: int = FINISHED) -> None:
         """Record the outcome and wake the caller."""

@@ -6,6 +6,10 @@ STEP_NS = 3 * SECOND
 """Timeout for each of TCP connect, TLS, banner and first line."""
 RESPONSE_NS = 5 * SECOND
 """Timeout for the response to an acquire, counted from the end of its wait."""
+LATE_NS = 5 * SECOND + 500 * MS
+"""Timeout for all steps of a call together, counted from the end of its wait. The guarantees promise 6 s."""
+FIRST_RESPONSE_NS = 2 * SECOND
+"""`LATE_NS` leaves at least this long for the response to a call's first request."""
 SUPERSEDED_NS = 2 * SECOND
 """Timeout for the response to an acquire once another node is reported as the leader."""
 ATTEMPT_NS = 3 * SECOND // 2
