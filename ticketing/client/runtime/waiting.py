@@ -53,8 +53,7 @@ class WaitingCalls:
 
     def discard(self, call: object, keys: tuple[bytes, ...], loop: Loop | None) -> None:
         """Stop counting a call. It is safe to repeat this after an interruption."""
-        try:
-            _changing.acquire()
+        with _changing:
             for key in keys:
                 if (calls := self.by_key.get(key)) is not None:
                     calls.discard(call)
@@ -64,8 +63,3 @@ class WaitingCalls:
                 on_loop.pop(call, None)
                 if not on_loop:
                     self.by_loop.pop(loop, None)
-        finally:
-            try:  # noqa: SIM105
-                _changing.release()
-            except RuntimeError:
-                pass
