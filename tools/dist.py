@@ -89,7 +89,7 @@ def jvm(work: Path, dist: Path) -> None:
     parent = copy_paths(work, "clients/jvm") / "clients/jvm"
     options = ("--batch-mode", "--quiet", "-Prelease", "-Dmaven.test.skip", "-DincludeScope=runtime")
     # The SBOM is made from the copied dependencies.
-    goals = ("package", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies")
+    goals = ("package", "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies")
     run("mvn", *options, "--projects", ",".join(MAVEN_MODULES), *goals, cwd=parent)
     for module in ("parent", *MAVEN_MODULES):
         name = f"ticketing-{module}-{__version__}"

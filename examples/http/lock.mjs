@@ -1,4 +1,4 @@
-// Take a lock through the gateway: `node lock.mjs` with Node 18 or later.
+// Take a lock through the gateway: `node lock.mjs` with Node 26 or later.
 // This is for runtimes that have only `fetch`. Node programs should use the library: clients/typescript/README.md.
 const { GATEWAY_URL, CLIENT_TOKEN } = process.env;
 

@@ -33,7 +33,7 @@ async function repeatPairs(acquire, { seconds = Infinity, pairs = Infinity }) {
   let started = 0;
   let finished = 0;
   async function caller(key) {
-    for (let asked = performance.now(); asked < end && started++ < pairs; ) {
+    for (let asked = performance.now(); asked < end && started++ < pairs;) {
       const lock = await acquire(key);
       waits.push(performance.now() - asked);
       await lock.release();

@@ -44,6 +44,12 @@ const DISPLACED_TRY_MS = 2000;
 const QUEUED_MS = 1000;
 /** A cancel that is sent this close to the leader's timeout would cross it. */
 const CROSSING_MS = 5;
+/** A call that has asked ends this long after its wait, whichever step it is in. */
+const LATE_MS = 5500;
+/** A first request that goes out late still gets this long for its reply. */
+const FIRST_REPLY_MS = 2000;
+/** An alarm that is this late shows a freeze of this process, which proves no outage. */
+const FROZEN_MS = 100;
 const CANCEL_MS = 3000;
 const UNSENT_MAX = 100_000;
 
@@ -71,7 +77,7 @@ type Phase =
   | { readonly name: "paused" }
   | Sent
   /** A try-acquire was refused as busy, which a leader without a majority does too. */
-  | { readonly name: "refused"; readonly stopCheck: () => void }
+  | { readonly name: "refused"; readonly stopCheck: () => void; verdict(serves: boolean): TicketError }
   /** The request was lost. The next one must wait for the cancel, or both could be granted. */
   | {
       readonly name: "cancelling";
@@ -114,6 +120,10 @@ class Acquisition implements AcquireCaller {
   /** Until when a try-acquire follows a planned change of leader. Its first setback sets this. */
   #repeatUntil: number | undefined;
   #overtimeEnd: number | undefined;
+  /** When the current step needs attention. */
+  #stepDue = Infinity;
+  /** When the call gives up. Its first request sets this, or its wait for the caller's own release. */
+  #limit = Infinity;
   #patienceMs = CHECK_MS;
   #backoff: Backoff | undefined;
   #unsubscribe: (() => void) | undefined;
@@ -196,10 +206,10 @@ class Acquisition implements AcquireCaller {
     sent.leaveAt = elsewhere
       ? Math.min(sent.leaveAt, now() + (this.isTry ? DISPLACED_TRY_MS : DISPLACED_MS))
       : Infinity;
-    this.#alarm.set(this.#nextLook(sent));
+    this.#wakeAt(this.#nextLook(sent));
   }
 
-  #enter(phase: Phase, alarmAt?: number): void {
+  #enter(phase: Phase, due = Infinity): void {
     const { observers, backlog } = this.client.cluster;
     if (this.#observes(phase)) observers.add(this.#clusterChanged);
     else if (this.#observes(this.#phase)) observers.delete(this.#clusterChanged);
@@ -209,8 +219,18 @@ class Acquisition implements AcquireCaller {
     }
     if (this.#phase.name === "refused") this.#phase.stopCheck();
     this.#phase = phase;
-    if (alarmAt === undefined) this.#alarm.clear();
-    else this.#alarm.set(alarmAt);
+    this.#wakeAt(due);
+  }
+
+  #wakeAt(due: number): void {
+    this.#stepDue = due;
+    const at = Math.min(due, this.#limit);
+    if (at === Infinity) this.#alarm.clear();
+    else this.#alarm.set(at);
+  }
+
+  #startLimit(time: number): void {
+    if (this.#limit === Infinity) this.#limit = Math.max(this.#deadline + LATE_MS, time + FIRST_REPLY_MS);
   }
 
   #observes({ name }: Phase): boolean {
@@ -283,6 +303,7 @@ class Acquisition implements AcquireCaller {
   #holdBack(released: Promise<unknown>, deadline: number): void {
     const phase: Phase = { name: "paused" };
     this.#passedWindow = true;
+    this.#startLimit(now());
     this.#enter(phase, deadline);
     released.then(() => this.#phase === phase && this.#ask(now()));
   }
@@ -307,6 +328,7 @@ class Acquisition implements AcquireCaller {
     };
     if (!this.#everSent) session.countUnread(demand.keys[0], time);
     this.#everSent = true;
+    this.#startLimit(time);
     this.#patienceMs = session.patienceMs;
     this.#enter(sent, this.#nextLook(sent));
   }
@@ -335,13 +357,23 @@ class Acquisition implements AcquireCaller {
 
   #ring(time: number): void {
     const phase = this.#phase;
+    if (time > this.#limit + FROZEN_MS) this.#limit = time + LATE_MS;
     if (this.#left) this.#end();
+    else if (time >= this.#limit) this.#fail(this.#tooLate(phase));
+    else if (time < this.#stepDue) this.#wakeAt(this.#stepDue);
     else if (phase.name === "cancelling") this.#awaitCancel(time);
     else if (phase.name !== "sent") this.#ask(now(), time);
-    else if (time < this.#nextLook(phase)) this.#alarm.set(this.#nextLook(phase));
+    else if (time < this.#nextLook(phase)) this.#wakeAt(this.#nextLook(phase));
     else if (time >= phase.leaveAt && !this.isTry) this.#recover(phase, "another node became the leader");
     else if (time >= this.#deadline && !this.isTry) this.#fail(this.#overdue(phase.session));
     else phase.session.fail("the reply to an acquire is overdue");
+  }
+
+  #tooLate(phase: Phase): TicketError {
+    if (phase.name === "cancelling") return this.#indeterminate(phase.reason);
+    if (phase.name === "refused") return phase.verdict(false);
+    if (phase.name !== "sent") return this.#unreachable();
+    return this.isTry ? this.#indeterminate("the leader is silent") : this.#overdue(phase.session);
   }
 
   /** When a request that is still unanswered needs attention. */
@@ -353,15 +385,13 @@ class Acquisition implements AcquireCaller {
 
   #explainRefusal(answer: Answer, { session, number }: Sent): void {
     const [key] = this.demand.keys;
-    const stopCheck = checkLeader(session, key, number, (serves) => {
-      const outage = `cannot lock ${quote(key)}: the leader may have lost its majority; run \`ticketing doctor\``;
-      this.#fail(
-        serves || session.serves(now())
-          ? refusalError(answer, this.demand)
-          : new TicketError("busy", outage, { unavailable: true }),
-      );
-    });
-    this.#enter({ name: "refused", stopCheck });
+    const outage = `cannot lock ${quote(key)}: the leader may have lost its majority; run \`ticketing doctor\``;
+    const verdict = (serves: boolean) =>
+      serves || session.serves(now())
+        ? refusalError(answer, this.demand)
+        : new TicketError("busy", outage, { unavailable: true });
+    const stopCheck = checkLeader(session, key, number, (serves) => this.#fail(verdict(serves)));
+    this.#enter({ name: "refused", stopCheck, verdict });
   }
 
   #granted({ token, key, slot, waitedMs }: Grant, { session, stamp }: Sent, time: number): void {
@@ -408,7 +438,7 @@ class Acquisition implements AcquireCaller {
     if (phase.name !== "cancelling") return;
     const giveUpAt = Math.min(phase.giveUpAt, searchEnd);
     if (time >= giveUpAt) this.#fail(this.#indeterminate(phase.reason));
-    else this.#alarm.set(giveUpAt);
+    else this.#wakeAt(giveUpAt);
   }
 
   /** @param holdsBackTries An unseen grant would make the next try-acquire report the key as held by someone else. */
@@ -423,10 +453,7 @@ class Acquisition implements AcquireCaller {
     const reporter = this.#reporter;
     const [key] = this.demand.keys;
     session.abandon(owner);
-    let end = (_error: TicketError | undefined) => {};
-    const ended = new Promise<TicketError | undefined>((resolve) => {
-      end = resolve;
-    });
+    const { promise: ended, resolve: end } = Promise.withResolvers<TicketError | undefined>();
     const undo: Undo = { request: { op: "cancel", id: owner, key }, domain: session.domain?.text };
     const retry = client.retrier.submit({
       ...undo,
@@ -501,6 +528,7 @@ class Acquisition implements AcquireCaller {
 
   #end(): void {
     const phase = this.#phase;
+    this.#limit = Infinity;
     this.#enter({ name: "done" });
     this.#unsubscribe?.();
     this.client.closeObservers.delete(this.#brokerClosing);

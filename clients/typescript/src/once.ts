@@ -131,10 +131,8 @@ function keepUntil(client: Client, job: string, marker: Ticket, end: number): vo
 
 /** Sends a cancel or release whose failure causes no warning, and for which no shutdown waits. */
 function submit(client: Client, { request, domain }: Undo) {
-  let settle = (_result: unknown) => {};
-  const ended = new Promise<TicketError | undefined>((resolve) => {
-    settle = (result) => resolve(result instanceof TicketError ? result : undefined);
-  });
+  const { promise: ended, resolve } = Promise.withResolvers<TicketError | undefined>();
+  const settle = (result: unknown) => resolve(result instanceof TicketError ? result : undefined);
   return { retry: client.retrier.submit({ request, domain, background: true, settle }), ended };
 }
 

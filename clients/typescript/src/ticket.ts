@@ -279,10 +279,7 @@ export class Ticket {
   #releaseUnconfirmed(): Promise<boolean> {
     const held = !this.lost;
     this.#finish();
-    let end = () => {};
-    const ended = new Promise<void>((resolve) => {
-      end = resolve;
-    });
+    const { promise: ended, resolve: end } = Promise.withResolvers<void>();
     const retry = this.#sendRelease(() => end());
     this.#client.addUnconfirmed(this.keys, { retry, limit: this.#terms.limit, ended });
     // The session writes on the next tick. Returning earlier would let the caller's next work delay the release.

@@ -62,20 +62,20 @@ function decode(stream: Buffer, sizes: number[]): { replies: Reply[]; failed: bo
   return { replies, failed: false };
 }
 
-test("valid frames give one reply each, wherever the stream is cut", () => {
+test("valid frames give one reply each, wherever the stream is cut", async () => {
   const property = fc.property(fc.array(validFrame), chunkSizes, (frames, sizes) => {
     const expected = frames.flatMap((one) => decode(one, [one.length]).replies);
     assert.equal(expected.length, frames.length);
     assert.deepEqual(decode(Buffer.concat(frames), sizes), { replies: expected, failed: false });
   });
-  fc.assert(property, SEEDED);
+  await fc.assert(property, SEEDED);
 });
 
-test("any bytes give replies or one protocol error, wherever the stream is cut", () => {
+test("any bytes give replies or one protocol error, wherever the stream is cut", async () => {
   const property = fc.property(damagedStream, chunkSizes, (stream, sizes) => {
     assert.deepEqual(decode(stream, sizes), decode(stream, [stream.length]));
   });
-  fc.assert(property, SEEDED);
+  await fc.assert(property, SEEDED);
 });
 
 test("a frame without an end is refused before it fills the memory", () => {
@@ -85,7 +85,7 @@ test("a frame without an end is refused before it fills the memory", () => {
 });
 
 test("a damaged stream closes the session and fails only the call", async (context) => {
-  const streams = fc.sample(damagedStream, { ...SEEDED, numRuns: 40 });
+  const streams = await fc.sample(damagedStream, { ...SEEDED, numRuns: 40 });
   const kinds = await Promise.all(
     streams.map(async (stream) => {
       const server = createServer((socket) => {

@@ -55,7 +55,7 @@ async function search(seed: number): Promise<void> {
   }
 
   async function caller(number: number): Promise<void> {
-    for (const { key, abortAfter, extend, workMs, ...options } of fc.sample(call, {
+    for (const { key, abortAfter, extend, workMs, ...options } of await fc.sample(call, {
       seed: 100 * seed + number,
       numRuns: 15,
     })) {
@@ -76,7 +76,7 @@ async function search(seed: number): Promise<void> {
 
   // Few enough that the back-off from short sessions stays far below the five seconds of a release.
   async function upset(): Promise<void> {
-    for (const { kind, step, afterMs } of fc.sample(fault, { seed, numRuns: 4 })) {
+    for (const { kind, step, afterMs } of await fc.sample(fault, { seed, numRuns: 4 })) {
       await wait(afterMs);
       if (kind === "reset") for (const socket of cluster.sockets.keys()) socket.destroy();
       else cluster.changeLeader(step, kind === "planned");

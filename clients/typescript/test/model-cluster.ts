@@ -81,7 +81,7 @@ export class ModelCluster {
       this.sockets.delete(socket);
       this.waiters = this.waiters.filter((waiter) => waiter.socket !== socket);
     });
-    socket.on("data", (chunk) => {
+    socket.on("data", (chunk: Buffer) => {
       bytes = Buffer.concat([bytes, chunk]);
       while (socket.writable) {
         const opcode = this.sockets.has(socket) ? bytes.toString("latin1", 0, 1) : "";

@@ -36,7 +36,7 @@ test("the statements that end a transaction are found", () => {
   }
 });
 
-test("quoted text neither ends a transaction nor hides the end", () => {
+test("quoted text neither ends a transaction nor hides the end", async () => {
   const unit = fc.constantFrom("; COMMIT;", "'", '"', "\\", "$$", "--", "/*", "*/", "\n", "e");
   const property = fc.property(fc.string({ unit }), (text) => {
     for (const quoted of [
@@ -50,7 +50,7 @@ test("quoted text neither ends a transaction nor hides the end", () => {
       assert.equal(endingOf(`SELECT ${quoted}; COMMIT`), "commit");
     }
   });
-  fc.assert(property, { seed: 1, numRuns: 500 });
+  await fc.assert(property, { seed: 1, numRuns: 500 });
 });
 
 test("the statements that end a MySQL transaction are found", () => {

@@ -1,6 +1,5 @@
 """A new Maven project outside the checkout, made as clients/jvm/README.md says."""
 
-import functools
 import shutil
 
 import psycopg
@@ -9,8 +8,7 @@ import pytest
 from tests.conformance.library import JAVA_OPTIONS, PROJECT, jvm_library
 from tests.libraries.jvm.guide import blocks, spring_dependencies
 from tests.libraries.jvm.maven import (
-    BOOT_3,
-    BOOT_4,
+    BOOT,
     coordinates,
     java_options,
     jdbc_url_of,
@@ -32,9 +30,9 @@ TEST_TOOLS = (
     "org.junit.platform:junit-platform-console::test",
     "org.mockito:mockito-core::test",
     "org.mariadb.jdbc:mariadb-java-client::test",
-    "com.grack:nanojson:1.9:test",
+    "com.grack:nanojson:1.10:test",
 )
-KOTLIN = "<groupId>org.jetbrains.kotlin</groupId><version>2.1.21</version>"
+KOTLIN = "<groupId>org.jetbrains.kotlin</groupId><version>2.5.0</version>"
 KOTLIN_POM = f"""
 <dependency>{KOTLIN}<artifactId>kotlin-stdlib</artifactId></dependency></dependencies>
 <build>
@@ -84,55 +82,43 @@ def write_source(file, imports, text):
 
 @pytest.fixture(scope="session")
 def spring_project(project, tmp_path_factory):
-    """A function that builds tests/libraries/jvm/shop and the guides' other examples for a Spring Boot version."""
-
-    @functools.cache
-    def build(boot):
-        folder = tmp_path_factory.mktemp("spring")
-        shutil.copytree(PROJECT / "tests/libraries/jvm/shop/src/main", folder / "src/main")
-        shutil.copy(
-            PROJECT / "examples/shops/spring/src/main/java/shop/LockErrors.java",
-            folder / "src/main/java/shop",
-        )
-        *beans, test = blocks("java", "spring/README.md")
-        write_source(folder / "src/main/java/shop/Guide.java", IMPORTS, "".join(blocks("java")[1:-1] + beans))
-        assertions = "import static org.junit.jupiter.api.Assertions.*;\n"
-        application = "@org.springframework.boot.autoconfigure.SpringBootApplication class Reports {}"
-        write_source(
-            folder / "src/test/java/reports/ReportTest.java", TEST_IMPORTS, assertions + test + application
-        )
-        pom = with_dependencies((project / "pom.xml").read_text(), *spring_dependencies(boot))
-        parent = coordinates(f"org.springframework.boot:spring-boot-starter-parent:{boot}")
-        (folder / "pom.xml").write_text(pom.replace("<properties>", f"<parent>{parent}</parent><properties>"))
-        run_maven("mvn --quiet compile dependency:copy-dependencies -DincludeScope=runtime", folder)
-        return folder
-
-    return build
+    """tests/libraries/jvm/shop and the guides' other examples, built as a Spring Boot application."""
+    folder = tmp_path_factory.mktemp("spring")
+    shutil.copytree(PROJECT / "tests/libraries/jvm/shop/src/main", folder / "src/main")
+    shutil.copy(
+        PROJECT / "examples/shops/spring/src/main/java/shop/LockErrors.java",
+        folder / "src/main/java/shop",
+    )
+    *beans, test = blocks("java", "spring/README.md")
+    write_source(folder / "src/main/java/shop/Guide.java", IMPORTS, "".join(blocks("java")[1:-1] + beans))
+    assertions = "import static org.junit.jupiter.api.Assertions.*;\n"
+    application = "@org.springframework.boot.autoconfigure.SpringBootApplication class Reports {}"
+    write_source(
+        folder / "src/test/java/reports/ReportTest.java", TEST_IMPORTS, assertions + test + application
+    )
+    pom = with_dependencies((project / "pom.xml").read_text(), *spring_dependencies())
+    parent = coordinates(f"org.springframework.boot:spring-boot-starter-parent:{BOOT}")
+    (folder / "pom.xml").write_text(pom.replace("<properties>", f"<parent>{parent}</parent><properties>"))
+    run_maven("mvn --quiet compile dependency:copy-dependencies -DincludeScope=runtime", folder)
+    return folder
 
 
 @pytest.fixture(scope="session")
 def jpa_project(project, tmp_path_factory):
-    """A function that builds the example shop for a Spring Boot version, with the tests of tests/libraries/jvm/shop."""
-
-    @functools.cache
-    def build(boot):
-        folder = tmp_path_factory.mktemp("jpa") / "shop"
-        shutil.copytree(PROJECT / "examples/shops/spring", folder, ignore=shutil.ignore_patterns("target"))
-        shutil.copytree(PROJECT / "tests/libraries/jvm/shop/src/test", folder / "src/test")
-        pom = with_dependencies((folder / "pom.xml").read_text(), *TEST_TOOLS)
-        if boot == BOOT_3:
-            pom = pom.replace(BOOT_4, BOOT_3).replace("starter-webmvc", "starter-web")
-        (folder / "pom.xml").write_text(pom)
-        run_maven("mvn --quiet test-compile dependency:copy-dependencies", folder)
-        return folder
-
-    return build
+    """The example shop, built with the tests of tests/libraries/jvm/shop."""
+    folder = tmp_path_factory.mktemp("jpa") / "shop"
+    shutil.copytree(PROJECT / "examples/shops/spring", folder, ignore=shutil.ignore_patterns("target"))
+    shutil.copytree(PROJECT / "tests/libraries/jvm/shop/src/test", folder / "src/test")
+    pom = with_dependencies((folder / "pom.xml").read_text(), *TEST_TOOLS)
+    (folder / "pom.xml").write_text(pom)
+    run_maven("mvn --quiet test-compile dependency:copy-dependencies", folder)
+    return folder
 
 
 @pytest.fixture(scope="session")
 def java(spring_project):
     """The command that runs a class of tests/libraries/jvm/shop."""
-    return ["java", *java_options(spring_project(BOOT_3))]
+    return ["java", *java_options(spring_project)]
 
 
 @pytest.fixture
@@ -145,7 +131,7 @@ def kotlin(project, tmp_path):
     for file in PROJECT.glob("tests/libraries/jvm/*.kt"):
         shutil.copy(file, source)
     pom = (project / "pom.xml").read_text().replace("</dependencies>", KOTLIN_POM)
-    pom = with_dependencies(pom, "org.jetbrains.kotlinx:kotlinx-coroutines-core:1.10.2")
+    pom = with_dependencies(pom, "org.jetbrains.kotlinx:kotlinx-coroutines-core:1.11.0")
     (tmp_path / "pom.xml").write_text(pom)
     # The compiler's daemon would outlive the tests.
     run_maven(

@@ -12,7 +12,7 @@ import pytest
 from tests.conformance.library import JAVA_OPTIONS, PROJECT
 from tests.fencing.contract import Contract, Driver, ProcessSeller
 from tests.fencing.contract.scenarios import SCENARIOS
-from tests.libraries.jvm.maven import BOOT_3, BOOT_4, java_options, jdbc_url_of
+from tests.libraries.jvm.maven import java_options, jdbc_url_of
 from tests.project.examples.service import assert_quoted
 from tests.project.examples.shop_databases import MySQL, WithReplica
 from tests.project.examples.shop_rush import Shop, check_oversells, check_rush
@@ -74,7 +74,7 @@ class JvmContract(Contract):
     @pytest.fixture(scope="class")
     @classmethod
     def seller(cls, jpa_project):
-        with ProcessSeller([*java_for_tests(jpa_project(BOOT_4)), "fencing.Seller"]) as seller:
+        with ProcessSeller([*java_for_tests(jpa_project), "fencing.Seller"]) as seller:
             yield seller
 
 
@@ -107,28 +107,20 @@ def run_junit(folder, node, url, selection):
 
 
 class FrameworkChecks:
-    @pytest.mark.parametrize(
-        ("boot", "hibernate"), [pytest.param(BOOT_3, 6, marks=pytest.mark.exhaustive), (BOOT_4, 7)]
-    )
-    def test_the_junit_tests_of_jdbc_and_jpa_pass(self, jpa_project, node, jdbc_url, boot, hibernate):
-        folder = jpa_project(boot)
-        assert list(folder.glob(f"target/dependency/hibernate-core-{hibernate}.*"))
-        run_junit(folder, node, jdbc_url, "--exclude-tag=mysql")
+    def test_the_junit_tests_of_jdbc_and_jpa_pass(self, jpa_project, node, jdbc_url):
+        run_junit(jpa_project, node, jdbc_url, "--exclude-tag=mysql")
 
-    @pytest.mark.parametrize(
-        ("database", "boot"),
-        [("mysql", BOOT_4), pytest.param("mariadb", BOOT_3, marks=pytest.mark.exhaustive)],
-    )
-    def test_the_junit_tests_of_mysql_pass(self, jpa_project, node, request, database, boot):
+    @pytest.mark.parametrize("database", ["mysql", pytest.param("mariadb", marks=pytest.mark.exhaustive)])
+    def test_the_junit_tests_of_mysql_pass(self, jpa_project, node, request, database):
         server = request.getfixturevalue(f"{database}_server")
         url = f"jdbc:{database}://127.0.0.1:{server.port}/{server.new_database()}?user=root"
-        run_junit(jpa_project(boot), node, url, "--include-tag=mysql")
+        run_junit(jpa_project, node, url, "--include-tag=mysql")
 
     @pytest.mark.exhaustive
     def test_a_pool_without_autocommit_sells_behind_pgpool(self, jpa_project, node, postgres, db):
         with postgres.pgpool() as socket, closing(Relay(socket)) as relay:
             url = jdbc_url_of(db).replace(f":{postgres.port}/", f":{relay.port}/")
-            run_junit(jpa_project(BOOT_4), node, url, "--include-tag=pgpool")
+            run_junit(jpa_project, node, url, "--include-tag=pgpool")
 
     def test_the_guide_quotes_the_shop(self):
         for source in (
@@ -145,15 +137,15 @@ class FrameworkChecks:
         assert marks_schema("mysql") in (SHOP / "schema-mysql.sql").read_text()
 
     def test_the_shop_sells_each_seat_once_in_a_rush(self, jpa_project, tmp_path):
-        check_rush(shop_in(jpa_project(BOOT_4)), tmp_path)
+        check_rush(shop_in(jpa_project), tmp_path)
 
     @pytest.mark.exhaustive
     def test_the_shop_passes_the_rush_on_mysql(self, jpa_project, tmp_path):
-        check_rush(shop_in(jpa_project(BOOT_4)), tmp_path, MySQL)
+        check_rush(shop_in(jpa_project), tmp_path, MySQL)
 
     @pytest.mark.exhaustive
     def test_the_shop_passes_the_rush_with_a_lagging_replica(self, jpa_project, tmp_path):
-        folder = shutil.copytree(jpa_project(BOOT_4), tmp_path / "shop")
+        folder = shutil.copytree(jpa_project, tmp_path / "shop")
         # A request keeps its first connection, so the login must be read-only for the look-up to reach the replica.
         login = folder / CONTROLLER.with_name("Customers.java")
         read_only = "@org.springframework.transaction.annotation.Transactional(readOnly = true)"
@@ -163,7 +155,7 @@ class FrameworkChecks:
 
     @pytest.mark.exhaustive
     def test_the_shop_oversells_without_its_lock(self, jpa_project, tmp_path):
-        folder = shutil.copytree(jpa_project(BOOT_4), tmp_path / "shop")
+        folder = shutil.copytree(jpa_project, tmp_path / "shop")
         source = folder / CONTROLLER
         source.write_text(source.read_text().replace('"seat:" + id', '"seat:" + java.util.UUID.randomUUID()'))
         compile_in(folder, source)

@@ -12,10 +12,10 @@ def blocks(language, guide="README.md"):
     return [text for kind, text in found if kind == language and not text.startswith("// From ")]
 
 
-def spring_dependencies(boot):
+def spring_dependencies():
     """Exactly what the Spring guide names, in its order, as group:artifact:version:scope."""
     page = (PROJECT / "clients/jvm/spring/README.md").read_text()
-    shedlock = re.search(rf"ShedLock\s+([\d.]+)\s+with\s+Spring\s+Boot\s+{boot[0]}", page)[1]
+    shedlock = re.search(r"ShedLock\s+(\d+\.\d+\.\d+)", page)[1]
     versions = {"ticketing": __version__, "net.javacrumbs.shedlock": shedlock}
     return [
         f"{group}:{artifact}:{versions.get(group, '')}:{'test' if 'scope `test`' in line else ''}"

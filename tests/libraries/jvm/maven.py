@@ -9,7 +9,7 @@ from tests.conformance.library import JAVA_OPTIONS
 from tests.support.own_network import shared_network
 from tests.support.packages import dist
 
-BOOT_3, BOOT_4 = "3.5.6", "4.2.1"
+BOOT = "4.2.1"
 
 
 def coordinates(artifact):

@@ -9,7 +9,6 @@ import os
 import re
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 
@@ -18,19 +17,16 @@ from tests.fencing.samples.check import check, freeze_before
 from tests.libraries.jvm.fenced_transaction import FrameworkChecks, JvmContract
 from tests.libraries.jvm.guide import blocks
 from tests.libraries.jvm.maven import (
-    BOOT_3,
-    BOOT_4,
-    coordinates,
+    BOOT,
     java_options,
     run_maven,
     run_tests,
     with_dependencies,
 )
 from tests.project.examples.service import SERVICES, ServiceChecks, assert_quoted
-from tests.support import runbook, sampling
+from tests.support import runbook
 from tests.support.cluster import Cluster
 from tests.support.fenced_writes import marks, python_ticket, write
-from tests.support.needs import missing
 from tests.support.packages import run_on_a_cluster
 from tests.support.waiting import until, until_async
 from ticketing import __version__
@@ -67,11 +63,8 @@ def test_the_first_program_takes_a_lock(project):
 def test_the_guides_tests_pass_without_spring(project, tmp_path):
     (tmp_path / "src/test/java").mkdir(parents=True)
     (tmp_path / "src/test/java/LockTest.java").write_text(blocks("java")[-1])
-    pom = with_dependencies((project / "pom.xml").read_text(), "org.junit.jupiter:junit-jupiter:5.12.2:test")
-    # The default Surefire of Maven 3.8 predates JUnit 5.
-    surefire = coordinates("org.apache.maven.plugins:maven-surefire-plugin:3.5.2")
-    ending = f"</dependencies><build><plugins><plugin>{surefire}</plugin></plugins></build>"
-    (tmp_path / "pom.xml").write_text(pom.replace("</dependencies>", blocks("xml")[-1] + ending))
+    pom = with_dependencies((project / "pom.xml").read_text(), "org.junit.jupiter:junit-jupiter:6.1.3:test")
+    (tmp_path / "pom.xml").write_text(pom.replace("</dependencies>", blocks("xml")[-1] + "</dependencies>"))
     assert run_tests(tmp_path) == 4
 
 
@@ -82,7 +75,7 @@ def test_the_opentelemetry_and_shedlock_modules_bring_their_dependencies(project
     new ticketing.shedlock.TicketingLockProvider(broker).close();
     """
     (tmp_path / "src/main/java").mkdir(parents=True)
-    (tmp_path / "src/main/java/Main.java").write_text(blocks("java")[0].replace("System.", uses + "System."))
+    (tmp_path / "src/main/java/Main.java").write_text(blocks("java")[0].replace("IO.", uses + "IO."))
     modules = [f"ticketing:ticketing-{name}:{__version__}" for name in ("opentelemetry", "shedlock")]
     (tmp_path / "pom.xml").write_text(with_dependencies((project / "pom.xml").read_text(), *modules))
     run_maven(blocks("sh")[1], tmp_path)
@@ -144,19 +137,8 @@ def test_kotlin_takes_a_lock_sees_non_null_types_and_cancels_coroutines(kotlin, 
 
 def test_waiting_pins_no_virtual_thread(java, node):
     one_carrier = [f"-Djdk.virtualThreadScheduler.{name}=1" for name in ("parallelism", "maxPoolSize")]
-    if not (recent := java_with_virtual_threads()):
-        missing("Java 21 or later is not installed", optional=True)
-    command = [recent, *one_carrier, *java[1:], "shop.VirtualThreads"]
+    command = ["java", *one_carrier, *java[1:], "shop.VirtualThreads"]
     assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == "200\n"
-
-
-def java_with_virtual_threads():
-    """The oldest such Java or None, because from 24 on `synchronized` no longer pins."""
-    homes = [*Path("/usr/lib/jvm").glob("*"), *filter(None, [os.environ.get("JAVA_HOME")])]
-    releases = [Path(home, "release") for home in homes if Path(home, "release").exists()]
-    found = [(int(re.search(r'JAVA_VERSION="(\d+)', each.read_text())[1]), each) for each in releases]
-    recent = [each for each in found if each[0] >= 21]
-    return min(recent)[1].with_name("bin") / "java" if recent else None
 
 
 async def test_the_applications_ssl_context_decides_whom_to_trust(java, tmp_path):
@@ -212,24 +194,16 @@ class TestFrameworks(FrameworkChecks):
     pass
 
 
-@pytest.mark.parametrize("boot", sampling.sample([BOOT_3, BOOT_4], [BOOT_4]))
-def test_the_spring_guides_test_passes(spring_project, boot):
+def test_the_spring_guides_test_passes(spring_project):
     # The project has the shop's JDBC starter, which wants a URL. Nothing connects to it.
-    assert run_tests(spring_project(boot), "-Dspring.datasource.url=jdbc:postgresql:unused") == 2
+    assert run_tests(spring_project, "-Dspring.datasource.url=jdbc:postgresql:unused") == 2
 
 
-@pytest.fixture(params=sampling.sample([BOOT_3, BOOT_4], [BOOT_4]), ids="virtual-threads-in-{}".format)
-def shop_commands(spring_project, request):
-    """A command for each replica of the shop, by its Spring Boot, Spring Integration and kind of thread."""
-    commands = {}
-    for boot, integration in ((BOOT_3, 6), (BOOT_4, 7)):
-        arguments = [*java_options(spring_project(boot)), "shop.Shop"]
-        if boot == request.param and (recent := java_with_virtual_threads()):
-            virtual = "--spring.threads.virtual.enabled=true"
-            commands[f"{boot} {integration} VirtualThread"] = [recent, *arguments, virtual]
-        else:
-            commands[f"{boot} {integration} Thread"] = ["java", *arguments]
-    return commands
+@pytest.fixture
+def shop_commands(spring_project):
+    """A command for each replica of the shop, by its Spring Boot and kind of thread."""
+    shop = ["java", *java_options(spring_project), "shop.Shop"]
+    return {f"{BOOT} Thread": shop, f"{BOOT} VirtualThread": [*shop, "--spring.threads.virtual.enabled=true"]}
 
 
 async def test_spring_replicas_sell_each_seat_once_and_share_a_job(shop_commands, db, jdbc_url, tmp_path):

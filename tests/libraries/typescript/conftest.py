@@ -20,24 +20,25 @@ from tests.support.postgres import (
 from ticketing.testing import TemporaryNode
 
 COMPANIONS = (
-    "@opentelemetry/api@1.9.0",
-    "@opentelemetry/sdk-metrics@2.12.2",
-    "@opentelemetry/sdk-trace-node@2.12.2",
+    "@opentelemetry/api@1.10.0",
+    "@opentelemetry/context-async-hooks@3.2.0",
+    "@opentelemetry/sdk-metrics@3.2.0",
+    "@opentelemetry/sdk-trace@3.2.0",
     "@prisma/extension-read-replicas@0.5.0",
-    "bullmq@6.9.0",
+    "bullmq@6.9.14",
     "drizzle-kit@0.31.11",
     "drizzle-orm@0.45.4",
     "esbuild@0.28.2",
     "ioredis@6.2.0",
     "jest@30.5.2",
     "knex@3.3.0",
-    "kysely@0.28.21",
+    "kysely@0.29.10",
     "mysql2@3.27.0",
-    "node-cron@4.6.2",
+    "node-cron@4.7.0",
     "prisma6@npm:prisma@6.19.3",
     "sequelize@6.37.8",
     "typeorm@1.1.4",
-    "vitest@4.1.12",
+    "vitest@5.1.2",
 )
 """What applications use beside the library. These are not in its lock file, so that building it stays quick."""
 

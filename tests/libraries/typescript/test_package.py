@@ -54,7 +54,7 @@ TSC = (
     "--module",
     "nodenext",
     "--target",
-    "es2022",
+    "esnext",
     "--types",
     "node",
 )
@@ -112,7 +112,14 @@ def examples(project):
     with_orms = {name for name in typed if re.search("drizzle|knex|kysely|mysql|typeorm", EXAMPLES[name][0])}
     with_orms.add("inferred-types.mts")
     # The ORMs' own declarations do not all compile.
-    run(*TSC, "--skipLibCheck", *with_orms, shutil.copy(SHOP / "shop.mts", project), cwd=project)
+    run(
+        *TSC,
+        "--skipLibCheck",
+        "--rewriteRelativeImportExtensions",
+        *with_orms,
+        shutil.copy(SHOP / "shop.mts", project),
+        cwd=project,
+    )
     run(*TSC, *typed - with_orms, cwd=project)
     return project
 
@@ -121,7 +128,7 @@ def examples(project):
     "name", [name for name, (_, output) in EXAMPLES.items() if output and name not in SALES]
 )
 def test_an_example_prints_what_the_guide_says(examples, node, name):
-    assert run("node", name.replace(".mts", ".mjs"), cwd=examples) == EXAMPLES[name][1]
+    assert run("node", name, cwd=examples) == EXAMPLES[name][1]
 
 
 @pytest.fixture
@@ -148,7 +155,7 @@ def mysql_url(port):
 
 @pytest.mark.parametrize("name", SALES)
 def test_a_sale_prints_what_the_guide_says(examples, node, seats, name):
-    lines = [run("node", name.replace(".mts", ".mjs"), buyer, cwd=examples) for buyer in ("anna", "ben")]
+    lines = [run("node", name, buyer, cwd=examples) for buyer in ("anna", "ben")]
     assert "".join(lines) == EXAMPLES["sell.mts"][1]
 
 
@@ -171,7 +178,7 @@ def test_a_failed_cart_keeps_no_seat(examples, node, python):
 def test_a_sale_survives_a_frozen_holder(examples, node, seats, name):
     def sell(buyer, port):
         env = os.environ | {"PGHOST": "127.0.0.1", "PGPORT": str(port), "DATABASE_URL": mysql_url(port)}
-        command = ["node", name.replace(".mts", ".mjs"), buyer, str(SEAT[buyer])]
+        command = ["node", name, buyer, str(SEAT[buyer])]
         ended = subprocess.run(
             command, cwd=examples, env=env, capture_output=True, text=True, timeout=120, check=False
         )
@@ -370,7 +377,7 @@ def test_the_live_tests_of_the_last_release_still_pass(last_release, node, monke
     for name, copy in {"broker.test.ts": "live.ts", "program.ts": "program.ts"}.items():
         source = (last_release / "test/live" / name).read_text()
         (last_release / copy).write_text(source.replace("../../src/index.js", "ticketing-client"))
-    run(*TSC, "--lib", "es2023", "released/live.ts", cwd=last_release.parent)
+    run(*TSC, "released/live.ts", cwd=last_release.parent)
     with TemporaryNode() as own:
         monkeypatch.setenv("TICKETING_CONFIG", str(own.config))
         assert "# fail 0" in run("node", "--test-reporter=tap", "live.js", cwd=last_release)
@@ -390,7 +397,7 @@ def started(*arguments, **options):
 def service_command(project):
     folder = shutil.copytree(SERVICES / "typescript", project / "service", ignore=lambda *_: ["node_modules"])
     run(TSC[0], cwd=folder)
-    return [shutil.which("node"), folder / "box-office.mjs"]
+    return [shutil.which("node"), folder / "box-office.mts"]
 
 
 class TestService(ServiceChecks):

@@ -42,7 +42,7 @@ function skip(sql: string, opening: string, from: number): number {
   const escapes = opening.toLowerCase() === "e'";
   const closing = escapes ? "'" : ({ "--": "\n", "/*": "*/" }[opening] ?? opening);
   let at = from;
-  for (let depth = 1; depth > 0 && at < sql.length; ) {
+  for (let depth = 1; depth > 0 && at < sql.length;) {
     if (escapes && (sql[at] === "\\" || sql.startsWith("''", at))) {
       at += 2;
     } else if (sql.startsWith(closing, at)) {

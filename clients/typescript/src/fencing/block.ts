@@ -137,7 +137,7 @@ export async function fencedTransaction<Source extends TransactionSource, T>(
         const watching = await fence(run, guard, held, marks);
         watch = watching;
         check();
-        const result = await (async () => work(transaction as TransactionOf<Source>, held))()
+        const result = await Promise.try(work, transaction as TransactionOf<Source>, held)
           .finally(() => loan.end())
           .catch(async (error) => Promise.reject(await watching.explain(error)));
         await watching.requireIntact();

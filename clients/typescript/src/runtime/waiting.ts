@@ -72,10 +72,8 @@ export class OpenSet<T> extends Set<T> {
 
 export async function sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
   signal?.throwIfAborted();
-  let unsubscribe = nothing;
-  const aborted = new Promise<void>((_resolve, reject) => {
-    unsubscribe = onAbort(signal, () => reject(signal?.reason));
-  });
+  const { promise: aborted, reject } = Promise.withResolvers<void>();
+  const unsubscribe = onAbort(signal, () => reject(signal?.reason));
   await within(ms, aborted, nothing).finally(unsubscribe);
 }
 

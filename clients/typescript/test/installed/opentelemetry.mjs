@@ -1,13 +1,14 @@
 // tests/libraries/typescript runs this with the packed library and the OpenTelemetry SDK.
 import assert from "node:assert/strict";
 import { setImmediate, setTimeout } from "node:timers/promises";
-import { metrics, SpanStatusCode, trace } from "@opentelemetry/api";
+import { context, metrics, SpanStatusCode, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import {
   InMemoryMetricExporter,
   MeterProvider,
   PeriodicExportingMetricReader,
 } from "@opentelemetry/sdk-metrics";
-import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from "@opentelemetry/sdk-trace";
 import { openTelemetry } from "ticketing-client/opentelemetry";
 import { startTestNode } from "ticketing-client/testing";
 
@@ -16,7 +17,10 @@ const node = await startTestNode();
 const broker = await node.newBroker({ onEvent: openTelemetry() });
 await setImmediate();
 const [spans, measurements] = [new InMemorySpanExporter(), new InMemoryMetricExporter(1)];
-new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] }).register();
+context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+trace.setGlobalTracerProvider(
+  new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter: spans })] }),
+);
 const reader = new PeriodicExportingMetricReader({ exporter: measurements });
 metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }));
 

@@ -13,7 +13,6 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
-import java.util.concurrent.TimeUnit;
 import ticketing.LockRequest;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
@@ -155,11 +154,10 @@ public final class BoxOffice {
     System.out.println("listening on 127.0.0.1:" + server.getAddress().getPort());
   }
 
-  /** On Java 17, an idle server's {@code stop} waits for its whole delay. The executor does not. */
-  private void stopServer() throws InterruptedException {
+  /** Waits up to 2 s for the last responses. */
+  private void stopServer() {
+    server.stop(2);
     requests.shutdown();
-    requests.awaitTermination(2, TimeUnit.SECONDS);
-    server.stop(0);
   }
 
   private static int number(String variable, int fallback) {

@@ -22,6 +22,15 @@ final class Acquire extends Request {
   private static final long LOOK_AGAIN = 50 * Time.MS;
   private static final int HOLDS_MAX = 32;
 
+  /** A call that has asked ends this long after its wait, whichever step it is in. */
+  private static final long LATE = 5500 * Time.MS;
+
+  /** A first request that goes out late still gets this long for its reply. */
+  private static final long FIRST_REPLY = 2 * Time.SECOND;
+
+  /** A timer that is this late shows a freeze of this process, which proves no outage. */
+  private static final long FROZEN = 100 * Time.MS;
+
   final CompletableFuture<Lease> result = new CompletableFuture<>();
 
   /** Whether the call continues a lock that is held, so that a drain lets it through. */
@@ -65,6 +74,12 @@ final class Acquire extends Request {
 
   /** When a try-lock stops following a change of leader. Its first setback sets this. */
   private long tryEnds = Time.NEVER;
+
+  /** When the current step needs attention. */
+  private long stepDue = Time.NEVER;
+
+  /** When the call gives up. Its first request sets this, or its wait for an earlier release. */
+  private long endsAt = Time.NEVER;
 
   private long owner;
   private long sentAt;
@@ -143,6 +158,9 @@ final class Acquire extends Request {
       return;
     }
     earlier.removeIf(release -> release.done || timers.now >= deadline);
+    if (!earlier.isEmpty()) {
+      startLimit();
+    }
     boolean blocked = cancel != null || !earlier.isEmpty() || timers.now < retryAt;
     Session target = blocked || owner != 0 && isOutOfTime() ? null : route();
     if (target == null) {
@@ -181,11 +199,11 @@ final class Acquire extends Request {
     }
     engine.unsent.add(this);
     if (timers.now >= deadline && mayOutlastWait()) {
-      timers.set(this, timers.now + LOOK_AGAIN);
+      wakeAt(timers.now + LOOK_AGAIN);
     } else if (wait == 0 && cancel != null) {
-      timers.set(this, tryEnds);
+      wakeAt(tryEnds);
     } else {
-      timers.set(this, timers.now < retryAt ? Math.min(retryAt, deadline) : deadline);
+      wakeAt(timers.now < retryAt ? Math.min(retryAt, deadline) : deadline);
     }
   }
 
@@ -226,12 +244,13 @@ final class Acquire extends Request {
 
   /** A call stays in the backlog for as long as the leader answers. */
   private void awaitWindow(Session target) {
+    endsAt = Time.NEVER;
     long limit =
         Math.max(
             wait == 0 ? began + REPLY_GRACE : deadline + target.grace(),
             target.window.isFull() ? target.stallsAt() : timers.now + LOOK_AGAIN);
     if (timers.now < limit) {
-      timers.set(this, limit);
+      wakeAt(limit);
     } else {
       fail(silence());
     }
@@ -251,6 +270,7 @@ final class Acquire extends Request {
     session = target;
     owner = engine.newId();
     sentAt = now;
+    startLimit();
     replyDue = now + wireWait * Time.SECOND + REPLY_GRACE;
     List<Long> holds =
         request.outer.isEmpty()
@@ -268,7 +288,7 @@ final class Acquire extends Request {
             statedNow / 1000,
             Wire.acquireText(request, waitMs, holds)));
     verdictDue = Math.max(now, deadline) + target.grace();
-    timers.set(this, Math.min(replyDue, verdictDue));
+    wakeAt(Math.min(replyDue, verdictDue));
   }
 
   private Stream<Lease> outer() {
@@ -276,10 +296,45 @@ final class Acquire extends Request {
         .filter(lease -> lease.engine == engine && lease.remaining(timers.now) > 0);
   }
 
+  private void startLimit() {
+    if (endsAt >= Time.NEVER) {
+      endsAt = Math.max(began + wait + LATE, timers.now + FIRST_REPLY);
+    }
+  }
+
+  private void wakeAt(long due) {
+    stepDue = due;
+    timers.set(this, Math.min(due, endsAt));
+  }
+
+  /** Ends the call at its limit. */
+  private void giveUp() {
+    if (cancel != null) {
+      fail(indeterminate("the cluster has not confirmed its cancel"));
+    } else if (session != null && wait == 0) {
+      withdraw();
+      fail(indeterminate(SILENCE));
+    } else if (session != null) {
+      failUnanswered();
+    } else if (inspection != null) {
+      Session leader = engine.pool.leaderSession();
+      fail(refusal(leader != null && leader.isServing(timers.now), SILENCE));
+    } else {
+      fail(silence());
+    }
+  }
+
   @Override
   void onTimer() {
+    if (timers.now > endsAt + FROZEN) {
+      endsAt = timers.now + LATE;
+    }
     if (timedOut) {
       fail(timeout("it was taken; wait longer or try again"));
+    } else if (timers.now >= endsAt) {
+      giveUp();
+    } else if (timers.now < stepDue) {
+      wakeAt(stepDue);
     } else if (session != null && timers.now >= replyDue) {
       engine.close(session, "an acquire got no reply");
     } else if (session != null) {
@@ -304,6 +359,7 @@ final class Acquire extends Request {
       return;
     }
     // A timer that is this late shows a pause of this process, which proves no outage.
+    wakeAt(Time.NEVER);
     inspect(
         LeaderCheck.shared(engine, session, request.key(), number),
         (state, error) -> {
@@ -322,14 +378,18 @@ final class Acquire extends Request {
 
   /** A leader that serves others is slow, which is no outage. */
   private void verdictOverdue() {
-    boolean serving = session.isServing(timers.now);
     verdictDue = timers.now + session.grace();
-    if (serving && !session.window.hasRead(number) && verdictDue < replyDue) {
-      timers.set(this, verdictDue);
+    if (session.isServing(timers.now) && !session.window.hasRead(number) && verdictDue < replyDue) {
+      wakeAt(verdictDue);
     } else {
-      withdraw();
-      fail(serving ? timeout("the leader is slow to answer; wait longer or try again") : silence());
+      failUnanswered();
     }
+  }
+
+  private void failUnanswered() {
+    boolean serving = session.isServing(timers.now);
+    withdraw();
+    fail(serving ? timeout("the leader is slow to answer; wait longer or try again") : silence());
   }
 
   /** A leader that has just lost its majority refuses a try-lock as a quota would. */
@@ -338,32 +398,35 @@ final class Acquire extends Request {
       fail(TicketException.busy(name()));
       return;
     }
-    timers.clear(this);
+    wakeAt(Time.NEVER);
     inspect(
         LeaderCheck.shared(engine, from, request.key(), 0),
         (state, error) ->
             fail(
                 error == null
-                        || from.isServing(timers.now) && engine.pool.leads(from) && !from.closed
                     ? TicketException.busy(name())
-                    : TicketException.unavailable(
-                        Kind.BUSY,
-                        "cannot try '"
-                            + name()
-                            + "', because the cluster is unavailable: "
-                            + error.getMessage())));
+                    : refusal(
+                        from.isServing(timers.now) && engine.pool.leads(from) && !from.closed,
+                        error.getMessage())));
+  }
+
+  private TicketException refusal(boolean serving, String trouble) {
+    return serving
+        ? TicketException.busy(name())
+        : TicketException.unavailable(
+            Kind.BUSY,
+            "cannot try '" + name() + "', because the cluster is unavailable: " + trouble);
   }
 
   private void inspect(
       CompletableFuture<KeyState> next,
       BiConsumer<@Nullable KeyState, @Nullable Throwable> conclude) {
     inspection = next;
-    next.whenComplete(
-        (state, error) -> {
-          if (!done && inspection == next) {
-            conclude.accept(state, error);
-          }
-        });
+    next.whenComplete((state, error) -> {
+      if (!done && inspection == next) {
+        conclude.accept(state, error);
+      }
+    });
   }
 
   /** Other calls may share the inspection, so it goes on. */
@@ -615,7 +678,7 @@ final class Acquire extends Request {
   private void timeOut(@Nullable KeyState state) {
     timedOut = true;
     stopCounting();
-    timers.set(this, timers.now + Explanations.PATIENCE + engine.pool.roundTrip());
+    wakeAt(timers.now + Explanations.PATIENCE + engine.pool.roundTrip());
     if (outer().anyMatch(lease -> !Collections.disjoint(lease.request.keys, request.keys))) {
       fail(timeout("the caller already holds it; release it first"));
     } else if (!explain) {

@@ -29,11 +29,10 @@ final class Adoption {
     inspection
         .result
         .thenAccept(this::extend)
-        .exceptionally(
-            error -> {
-              result.completeExceptionally(error);
-              return null;
-            });
+        .exceptionally(error -> {
+          result.completeExceptionally(error);
+          return null;
+        });
     engine.submit(inspection);
   }
 

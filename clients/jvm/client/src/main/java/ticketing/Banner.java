@@ -22,19 +22,6 @@ record Banner(
     long epochSecond() {
       return firstToken >> 20;
     }
-
-    // On Java 17, the methods that a record generates keep its class loader from being collected.
-    @Override
-    public boolean equals(@Nullable Object other) {
-      return other instanceof Domain that
-          && name.equals(that.name)
-          && standalone == that.standalone;
-    }
-
-    @Override
-    public int hashCode() {
-      return name.hashCode();
-    }
   }
 
   static Banner parse(String line) throws ProtocolException {

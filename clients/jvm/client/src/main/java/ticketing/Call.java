@@ -57,12 +57,11 @@ record Call<T>(Executor callbacks, CompletableFuture<T> result, Runnable start, 
    */
   <R> CompletableFuture<R> future(Function<T, R> convert) {
     CompletableFuture<R> future = new CompletableFuture<>();
-    future.whenComplete(
-        (value, error) -> {
-          if (!result.isDone()) {
-            abandon.run();
-          }
-        });
+    future.whenComplete((value, error) -> {
+      if (!result.isDone()) {
+        abandon.run();
+      }
+    });
     result.whenCompleteAsync(
         (value, error) -> {
           if (error != null) {
@@ -93,13 +92,12 @@ record Call<T>(Executor callbacks, CompletableFuture<T> result, Runnable start, 
   }
 
   static <T> void forward(CompletableFuture<T> from, CompletableFuture<T> to) {
-    from.whenComplete(
-        (value, error) -> {
-          if (error == null) {
-            to.complete(value);
-          } else {
-            to.completeExceptionally(unwrap(error));
-          }
-        });
+    from.whenComplete((value, error) -> {
+      if (error == null) {
+        to.complete(value);
+      } else {
+        to.completeExceptionally(unwrap(error));
+      }
+    });
   }
 }

@@ -75,10 +75,9 @@ final class Control extends Request {
     if (!sent && origin != null) {
       send(origin);
     } else if (asked.stream()
-        .noneMatch(
-            session ->
-                (engine.pool.leader == null || engine.pool.leads(session))
-                    && !session.inDoubt(timers.now))) {
+        .noneMatch(session ->
+            (engine.pool.leader == null || engine.pool.leads(session))
+                && !session.inDoubt(timers.now))) {
       Session target = engine.pool.route(false);
       if (target == null
           && (attemptDue == Time.NEVER || asked.stream().noneMatch(engine.pool::leads))) {

@@ -269,10 +269,7 @@ final class Election {
     if (failure == null) {
       return new TicketException(Kind.CLOSED, thrown == null ? reason : reason + ": " + thrown);
     }
-    TicketException error =
-        new TicketException(Kind.CLOSED, reason + ", and its task failed: " + failure, failure);
-    error.addSuppressed(failure); // Programs written for 1.1.0 look for it here.
-    return error;
+    return new TicketException(Kind.CLOSED, reason + ", and its task failed: " + failure, failure);
   }
 
   @SuppressWarnings("unchecked")

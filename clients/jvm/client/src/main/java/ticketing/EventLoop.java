@@ -141,12 +141,11 @@ final class EventLoop implements Shell {
   boolean stop(long deadline) {
     boolean first = closeAt.compareAndSet(-1, deadline);
     elections.stop();
-    post(
-        () -> {
-          resignAt = Math.min(resignAt, engine.timers.now + Elections.RESIGN);
-          engine.beginDrain();
-          closeIfDue();
-        });
+    post(() -> {
+      resignAt = Math.min(resignAt, engine.timers.now + Elections.RESIGN);
+      engine.beginDrain();
+      closeIfDue();
+    });
     return first;
   }
 
@@ -290,11 +289,10 @@ final class EventLoop implements Shell {
     engine.settle();
     List.copyOf(links.keySet()).forEach(this::flush);
     engine.settle();
-    waiters.removeIf(
-        waiter -> {
-          boolean met = waiter.condition.getAsBoolean();
-          return (met || began >= waiter.deadline) && waiter.met.complete(met);
-        });
+    waiters.removeIf(waiter -> {
+      boolean met = waiter.condition.getAsBoolean();
+      return (met || began >= waiter.deadline) && waiter.met.complete(met);
+    });
   }
 
   private void select() throws IOException {
@@ -366,14 +364,13 @@ final class EventLoop implements Shell {
 
   @Override
   public void dial(Pool.Slot slot) {
-    workers.dials.execute(
-        () -> {
-          try {
-            connect(slot);
-          } catch (VirtualMachineError e) {
-            damage = e;
-          }
-        });
+    workers.dials.execute(() -> {
+      try {
+        connect(slot);
+      } catch (VirtualMachineError e) {
+        damage = e;
+      }
+    });
   }
 
   private void connect(Pool.Slot slot) {

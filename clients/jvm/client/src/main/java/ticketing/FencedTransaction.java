@@ -95,10 +95,9 @@ final class FencedTransaction {
   static boolean hasState(Throwable error, String prefix) {
     return Stream.iterate(error, Objects::nonNull, Throwable::getCause)
         .limit(CAUSES_MAX)
-        .anyMatch(
-            each ->
-                each instanceof SQLException sql
-                    && String.valueOf(sql.getSQLState()).startsWith(prefix));
+        .anyMatch(each ->
+            each instanceof SQLException sql
+                && String.valueOf(sql.getSQLState()).startsWith(prefix));
   }
 
   private static @Nullable SQLException ask(EarlyCommit earlyCommit, Throwable failure) {

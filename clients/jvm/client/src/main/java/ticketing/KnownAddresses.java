@@ -1,7 +1,7 @@
 package ticketing;
 
 import java.util.LinkedHashSet;
-import java.util.Set;
+import java.util.SequencedSet;
 
 /**
  * The addresses that were configured, or that a node announced for itself or for its leader. The
@@ -10,13 +10,12 @@ import java.util.Set;
 final class KnownAddresses {
   private static final int MAX = 64;
 
-  private final Set<String> oldestFirst = new LinkedHashSet<>();
+  private final SequencedSet<String> oldestFirst = new LinkedHashSet<>();
 
   synchronized void add(String address) {
-    oldestFirst.remove(address);
-    oldestFirst.add(address);
+    oldestFirst.addLast(address);
     if (oldestFirst.size() > MAX) {
-      oldestFirst.remove(oldestFirst.iterator().next());
+      oldestFirst.removeFirst();
     }
   }
 

@@ -181,20 +181,19 @@ final class Lease extends Timers.Task {
     asking = true;
     Inspection inspection =
         new Inspection(engine, request.key(), Wire.AT_ONCE, token, began + Control.DEADLINE);
-    inspection.result.whenComplete(
-        (found, error) -> {
-          // The answer may be older than an extension that was confirmed meanwhile.
-          boolean current = error == null && end == believed;
-          if (current && is(State.HELD)) {
-            found.holders().stream()
-                .filter(holder -> holder.token() == token)
-                .findAny()
-                .ifPresentOrElse(
-                    holder -> shorten(began + discounted(holder.remaining().toNanos())),
-                    () -> lose(true, "the cluster says that it is not held"));
-          }
-          asked(began, current);
-        });
+    inspection.result.whenComplete((found, error) -> {
+      // The answer may be older than an extension that was confirmed meanwhile.
+      boolean current = error == null && end == believed;
+      if (current && is(State.HELD)) {
+        found.holders().stream()
+            .filter(holder -> holder.token() == token)
+            .findAny()
+            .ifPresentOrElse(
+                holder -> shorten(began + discounted(holder.remaining().toNanos())),
+                () -> lose(true, "the cluster says that it is not held"));
+      }
+      asked(began, current);
+    });
     engine.submit(inspection);
   }
 
@@ -275,14 +274,13 @@ final class Lease extends Timers.Task {
     asking = true;
     long began = timers.now;
     extend(request.leaseSeconds)
-        .whenComplete(
-            (held, error) -> {
-              if (error instanceof TicketException failure && failure.kind() == Kind.DENIED) {
-                autoExtend = false;
-                engine.shell.log(Level.WARNING, failure.getMessage());
-              }
-              asked(began, error == null);
-            });
+        .whenComplete((held, error) -> {
+          if (error instanceof TicketException failure && failure.kind() == Kind.DENIED) {
+            autoExtend = false;
+            engine.shell.log(Level.WARNING, failure.getMessage());
+          }
+          asked(began, error == null);
+        });
   }
 
   CompletableFuture<Boolean> extend(int seconds) {

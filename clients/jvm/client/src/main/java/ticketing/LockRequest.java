@@ -172,9 +172,8 @@ public final class LockRequest {
   LockRequest insideLeases(List<Lease> leases) {
     return leases.isEmpty()
         ? this
-        : with(
-            copy ->
-                copy.outer = Stream.concat(outer.stream(), leases.stream()).distinct().toList());
+        : with(copy ->
+            copy.outer = Stream.concat(outer.stream(), leases.stream()).distinct().toList());
   }
 
   /** A lease must not keep the ones around it, or hand-over-hand locking would keep them all. */

@@ -63,9 +63,8 @@ record MySqlSession(Connection connection) {
   void limitIdleTime(long idleMs, boolean chosen) throws SQLException {
     long seconds = Time.secondsRoundedUp(idleMs * Time.MS);
     String value = chosen ? "%2$s" : "CAST(LEAST(@@SESSION.%1$s, %2$s) AS UNSIGNED)";
-    setLimits(
-        name ->
-            ("@ticketing_%1$s = @@SESSION.%1$s, SESSION %1$s = " + value).formatted(name, seconds));
+    setLimits(name ->
+        ("@ticketing_%1$s = @@SESSION.%1$s, SESSION %1$s = " + value).formatted(name, seconds));
   }
 
   /** Only MariaDB runs the comment. Its own limits replace wait_timeout, unless they are 0. */

@@ -76,14 +76,13 @@ final class Once extends Request {
         marked
             ? new Acquire(engine, job, origin, timers.now, false)
             : new Acquire(engine, marker.withLease(left), Origin.SILENT, timers.now, false);
-    attempt.result.whenComplete(
-        (lease, error) -> {
-          if (error == null) {
-            granted(lease);
-          } else if (!done) {
-            failed((TicketException) error);
-          }
-        });
+    attempt.result.whenComplete((lease, error) -> {
+      if (error == null) {
+        granted(lease);
+      } else if (!done) {
+        failed((TicketException) error);
+      }
+    });
     attempt.start();
   }
 

@@ -200,12 +200,11 @@ final class Pool {
     if (leads(session)) {
       setLeader(
           sessions.stream()
-              .filter(
-                  each ->
-                      follows(each)
-                          && !each.inDoubt(timers.now)
-                          && each.node.equals(each.hint)
-                          && !leads(each))
+              .filter(each ->
+                  follows(each)
+                      && !each.inDoubt(timers.now)
+                      && each.node.equals(each.hint)
+                      && !leads(each))
               .map(each -> each.node)
               .findAny()
               .orElse(null));

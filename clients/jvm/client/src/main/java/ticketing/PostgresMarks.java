@@ -32,7 +32,8 @@ record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicke
           WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE) THEN true
         ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END
       ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
-      RETURNING token""";
+      RETURNING token\
+      """;
 
   // Only one reader inserts, because the others would wait for it. At stricter isolation levels
   // every reader inserts, which is how it detects an old snapshot.
@@ -47,7 +48,8 @@ record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicke
         ON CONFLICT (key) DO NOTHING RETURNING token)
       SELECT COALESCE(
         (SELECT token FROM ticketing_added),
-        (SELECT token FROM {table} WHERE key = {key} FOR SHARE))""";
+        (SELECT token FROM {table} WHERE key = {key} FOR SHARE))\
+      """;
 
   private static final String READER_AGAIN =
       "SELECT COALESCE((SELECT token FROM {table} WHERE key = {key} FOR SHARE), 0)";

@@ -40,16 +40,15 @@ final class Reports {
         new LogRecord(java.util.logging.Level.parse("" + level.getSeverity()), message);
     record.setLoggerName(NAME);
     record.setSourceClassName(null);
-    logs.execute(
-        () -> {
-          if (JDK_LOGGING) {
-            Logger.getLogger(NAME).log(record);
-          } else if (record.getInstant().plus(LATE).isBefore(Instant.now())) {
-            LOG.log(level, message + " (at " + record.getInstant() + ")");
-          } else {
-            LOG.log(level, message);
-          }
-        });
+    logs.execute(() -> {
+      if (JDK_LOGGING) {
+        Logger.getLogger(NAME).log(record);
+      } else if (record.getInstant().plus(LATE).isBefore(Instant.now())) {
+        LOG.log(level, message + " (at " + record.getInstant() + ")");
+      } else {
+        LOG.log(level, message);
+      }
+    });
   }
 
   /**

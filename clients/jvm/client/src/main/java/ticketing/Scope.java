@@ -37,17 +37,16 @@ final class Scope {
     return worked
         .handle((value, error) -> ticket)
         .thenCompose(Ticket::releaseAsync)
-        .handle(
-            (held, error) -> {
-              // The work's own failure comes first, as in a try-with-resources statement.
-              T value = worked.join();
-              if (error != null) {
-                throw (RuntimeException) Call.unwrap(error);
-              }
-              if (!held) {
-                throw ticket.lostError();
-              }
-              return value;
-            });
+        .handle((held, error) -> {
+          // The work's own failure comes first, as in a try-with-resources statement.
+          T value = worked.join();
+          if (error != null) {
+            throw (RuntimeException) Call.unwrap(error);
+          }
+          if (!held) {
+            throw ticket.lostError();
+          }
+          return value;
+        });
   }
 }

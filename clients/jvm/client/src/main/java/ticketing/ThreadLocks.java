@@ -66,7 +66,7 @@ final class ThreadLocks {
   private final Map<List<?>, Hold> retired = new LinkedHashMap<>();
 
   private static List<?> owner(Name name) {
-    return List.of(Thread.currentThread().getId(), name);
+    return List.of(Thread.currentThread().threadId(), name);
   }
 
   private Map<Name, Hold> current() {

@@ -52,12 +52,11 @@ public class Ticket implements AutoCloseable {
   private static Interrupter interruptOnLoss(EventLoop loop, Lease lease) {
     Interrupter interrupter = new Interrupter();
     loop.watch(lease);
-    lease.lost.thenAccept(
-        lost -> {
-          if (lost) {
-            CompletableFuture.runAsync(interrupter::fire, loop.workers.losses);
-          }
-        });
+    lease.lost.thenAccept(lost -> {
+      if (lost) {
+        CompletableFuture.runAsync(interrupter::fire, loop.workers.losses);
+      }
+    });
     return interrupter;
   }
 

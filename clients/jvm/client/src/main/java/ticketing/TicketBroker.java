@@ -266,12 +266,11 @@ public final class TicketBroker implements AutoCloseable {
   public Watch watch(String key) {
     LockRequest.checkKey(key);
     AtomicReference<@Nullable Inspection> last = new AtomicReference<>();
-    return new Watch(
-        version -> {
-          Inspection next = new Inspection(engine, key, version, 0, Time.NEVER);
-          Inspection previous = last.getAndSet(next);
-          return call(next.result, () -> next.follow(previous), next::abandon);
-        });
+    return new Watch(version -> {
+      Inspection next = new Inspection(engine, key, version, 0, Time.NEVER);
+      Inspection previous = last.getAndSet(next);
+      return call(next.result, () -> next.follow(previous), next::abandon);
+    });
   }
 
   /**

@@ -55,11 +55,10 @@ final class Window {
       probing = true;
       long sentAt = engine.timers.now;
       LeaderCheck probe = new LeaderCheck(engine, session, key, Time.NEVER);
-      probe.result.whenComplete(
-          (state, error) -> {
-            probing = false;
-            readUpTo(probe.behind, engine.timers.now - sentAt);
-          });
+      probe.result.whenComplete((state, error) -> {
+        probing = false;
+        readUpTo(probe.behind, engine.timers.now - sentAt);
+      });
       engine.submit(probe);
     }
   }

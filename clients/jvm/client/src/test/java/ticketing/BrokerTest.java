@@ -47,10 +47,9 @@ class BrokerTest extends OnANode {
     Engine engine = ticket.lease.engine;
     CompletableFuture<Integer> abandoned = new CompletableFuture<>();
     ((EventLoop) engine.shell)
-        .post(
-            () ->
-                abandoned.complete(
-                    engine.pool.sessions.stream().mapToInt(each -> each.abandoned.size()).sum()));
+        .post(() ->
+            abandoned.complete(
+                engine.pool.sessions.stream().mapToInt(each -> each.abandoned.size()).sum()));
     assertEquals(0, abandoned.get());
     ticket.close();
     assertEquals(0, next.get().holderCount());
@@ -63,11 +62,10 @@ class BrokerTest extends OnANode {
     Engine engine = ticket.lease.engine;
     CompletableFuture<Long> elapsed = new CompletableFuture<>();
     // The I/O thread runs this while it reads the reply to the release.
-    ticket.lease.lost.thenRun(
-        () -> {
-          long postedAt = Time.now();
-          ((EventLoop) engine.shell).post(() -> elapsed.complete(engine.timers.now - postedAt));
-        });
+    ticket.lease.lost.thenRun(() -> {
+      long postedAt = Time.now();
+      ((EventLoop) engine.shell).post(() -> elapsed.complete(engine.timers.now - postedAt));
+    });
     ticket.close();
     assertTrue(elapsed.get() >= 0);
   }
@@ -136,13 +134,12 @@ class BrokerTest extends OnANode {
     TicketBroker.Builder builder =
         TicketBroker.builder()
             .config(CONFIG)
-            .onEvent(
-                event -> {
-                  unblocked.join();
-                  if ("events".equals(event.subject())) {
-                    types.add(event.type());
-                  }
-                });
+            .onEvent(event -> {
+              unblocked.join();
+              if ("events".equals(event.subject())) {
+                types.add(event.type());
+              }
+            });
     try (TicketBroker observed = builder.build()) {
       Ticket ticket = observed.lock(LockRequest.of("events").withLease(Duration.ofSeconds(250)));
       assertTrue(ticket.extend());

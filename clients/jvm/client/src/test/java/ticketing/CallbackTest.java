@@ -146,11 +146,10 @@ class CallbackTest extends OnANode {
     CompletableFuture<Void> unblocked = new CompletableFuture<>();
     BlockingQueue<LogRecord> records = new LinkedBlockingQueue<>();
     Logger logger = Logger.getLogger("ticketing");
-    logger.setFilter(
-        record -> {
-          unblocked.join();
-          return record.getMessage().contains("logged/2") && records.add(record);
-        });
+    logger.setFilter(record -> {
+      unblocked.join();
+      return record.getMessage().contains("logged/2") && records.add(record);
+    });
     try {
       lose(broker.lock("logged/1"));
       lose(broker.lock("logged/2"));
@@ -171,11 +170,10 @@ class CallbackTest extends OnANode {
     untilWaiting("heap", 1);
     Engine engine = ticket.lease.engine;
     ((EventLoop) engine.shell)
-        .post(
-            () -> {
-              engine.timers.clear(ticket.lease);
-              throw new OutOfMemoryError("between clearing a timer and setting it");
-            });
+        .post(() -> {
+          engine.timers.clear(ticket.lease);
+          throw new OutOfMemoryError("between clearing a timer and setting it");
+        });
     assertTrue(assertInstanceOf(TicketException.class, failure(waiter)).isUnavailable());
     untilWaiting("heap", 0);
     assertTrue(ticket.extend());

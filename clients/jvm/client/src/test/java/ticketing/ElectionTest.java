@@ -107,10 +107,8 @@ class ElectionTest extends OnANode {
   void theFailureOfADeposedTaskIsLogged() throws Exception {
     CompletableFuture<String> logged = new CompletableFuture<>();
     Logger logger = Logger.getLogger("ticketing");
-    logger.setFilter(
-        record ->
-            record.getMessage().contains("task for 'failing'")
-                && logged.complete(record.getMessage()));
+    logger.setFilter(record ->
+        record.getMessage().contains("task for 'failing'") && logged.complete(record.getMessage()));
     List<Ticket> terms = new ArrayList<>();
     try {
       broker.lead(
@@ -140,16 +138,15 @@ class ElectionTest extends OnANode {
   void drainingInterruptsALeaderAndLeavesNoInterruptBehind() throws Exception {
     CompletableFuture<Ticket> term = new CompletableFuture<>();
     Future<Boolean> interrupted =
-        other.submit(
-            () -> {
-              TicketBroker.LeaderTask task =
-                  ticket -> {
-                    term.complete(ticket);
-                    readForEver();
-                  };
-              assertEquals(Kind.CLOSED, kindOf(() -> broker.lead(LockRequest.of("drained"), task)));
-              return Thread.interrupted();
-            });
+        other.submit(() -> {
+          TicketBroker.LeaderTask task =
+              ticket -> {
+                term.complete(ticket);
+                readForEver();
+              };
+          assertEquals(Kind.CLOSED, kindOf(() -> broker.lead(LockRequest.of("drained"), task)));
+          return Thread.interrupted();
+        });
     term.get();
     assertTrue(broker.drain(Duration.ofSeconds(100)));
     assertFalse(interrupted.get());

@@ -313,10 +313,9 @@ class EngineTest {
           int dials = 0;
           for (int passed = 0; passed < ms; passed += 10) {
             dials += world.dials.size();
-            world.dials.forEach(
-                slot ->
-                    world.engine.opened(
-                        new Session(slot, follower, 0, world.engine.timers.now), "c:1"));
+            world.dials.forEach(slot ->
+                world.engine.opened(
+                    new Session(slot, follower, 0, world.engine.timers.now), "c:1"));
             world.dials.clear();
             world.engine.pool.sessions.forEach(
                 session -> session.heardAt = world.engine.timers.now);

@@ -86,14 +86,13 @@ class MemoryTest extends OnANode {
     broker.lockAsync(brief("dropped/future")).get();
     TicketLock view = broker.asLock(brief("kept/view"));
     FutureTask<Ticket> startUp =
-        new FutureTask<>(
-            () -> {
-              view.lock();
-              broker.lock(brief("kept/plain"));
-              broker.asLock(brief("kept/ticket")).lock();
-              broker.asLock(brief("dropped/view").withInterruptOnLoss(true)).lock();
-              return broker.asLock("kept/ticket").ticket();
-            });
+        new FutureTask<>(() -> {
+          view.lock();
+          broker.lock(brief("kept/plain"));
+          broker.asLock(brief("kept/ticket")).lock();
+          broker.asLock(brief("dropped/view").withInterruptOnLoss(true)).lock();
+          return broker.asLock("kept/ticket").ticket();
+        });
     new Thread(startUp).start();
     Ticket kept = startUp.get();
     untilCollecting(() -> isFree("dropped/future") && isFree("dropped/view"));

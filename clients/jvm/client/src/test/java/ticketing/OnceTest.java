@@ -41,12 +41,11 @@ class OnceTest extends OnANode {
   @Test
   void aNestedCallSkipsAndObserversSeeOnlyTheJobsKey() throws Exception {
     List<Event.Type> seen = new CopyOnWriteArrayList<>();
-    broker.addObserver(
-        each -> {
-          if (each.event().subject().startsWith(key)) {
-            seen.add(each.event().type());
-          }
-        });
+    broker.addObserver(each -> {
+      if (each.event().subject().startsWith(key)) {
+        seen.add(each.event().type());
+      }
+    });
     assertTrue(
         broker.once(key, HOLD, ticket -> assertFalse(broker.once(key, HOLD, inner -> fail()))));
     until(() -> seen.contains(Event.Type.RELEASED));

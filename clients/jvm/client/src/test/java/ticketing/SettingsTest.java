@@ -35,11 +35,10 @@ class SettingsTest {
   Stream<DynamicTest> everyLibraryReadsAFileAlike(@TempDir Path root) throws Exception {
     return JsonParser.object().from(Files.readString(VECTORS)).getArray("cases").stream()
         .map(JsonObject.class::cast)
-        .map(
-            each ->
-                DynamicTest.dynamicTest(
-                    each.getString("name"),
-                    () -> check(each, Files.createTempDirectory(root, "case"))));
+        .map(each ->
+            DynamicTest.dynamicTest(
+                each.getString("name"),
+                () -> check(each, Files.createTempDirectory(root, "case"))));
   }
 
   private static void check(JsonObject vector, Path folder) throws Exception {
@@ -113,15 +112,13 @@ class SettingsTest {
             "is not TOML",
             "addrs = 'a'\ntoken = s3cret",
             "line 2, column");
-    causes.forEach(
-        (content, cause) -> {
-          String message =
-              assertThrows(TicketException.class, () -> read(folder, content, Map.of()))
-                  .getMessage();
-          assertTrue(
-              message.contains(cause) && message.contains(folder.resolve("client.toml").toString()),
-              message);
-        });
+    causes.forEach((content, cause) -> {
+      String message =
+          assertThrows(TicketException.class, () -> read(folder, content, Map.of())).getMessage();
+      assertTrue(
+          message.contains(cause) && message.contains(folder.resolve("client.toml").toString()),
+          message);
+    });
   }
 
   @Test

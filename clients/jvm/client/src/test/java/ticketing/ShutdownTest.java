@@ -56,13 +56,12 @@ class ShutdownTest extends OnANode {
 
   /** Returns the error with which the election ends, which must be {@code CLOSED}. */
   private Future<TicketException> lead(LockRequest request, TicketBroker.LeaderTask task) {
-    return inBackground(
-        () -> {
-          TicketException error =
-              assertThrows(TicketException.class, () -> leaving.lead(request, task));
-          assertEquals(TicketException.Kind.CLOSED, error.kind());
-          return error;
-        });
+    return inBackground(() -> {
+      TicketException error =
+          assertThrows(TicketException.class, () -> leaving.lead(request, task));
+      assertEquals(TicketException.Kind.CLOSED, error.kind());
+      return error;
+    });
   }
 
   private static void assertWaits(Future<?> call) {
@@ -181,13 +180,12 @@ class ShutdownTest extends OnANode {
   @Test
   void aHookCanCloseDuringADrainAndStillSeesTheLastRelease() throws Exception {
     CountDownLatch releases = new CountDownLatch(2);
-    leaving.addObserver(
-        observation -> {
-          if (observation.event().type() == Event.Type.RELEASED) {
-            releases.countDown();
-            leaving.close();
-          }
-        });
+    leaving.addObserver(observation -> {
+      if (observation.event().type() == Event.Type.RELEASED) {
+        releases.countDown();
+        leaving.close();
+      }
+    });
     Ticket first = leaving.lock("shutdown/first");
     Ticket last = leaving.lock("shutdown/last");
     Future<Boolean> drain = startDrain();

@@ -169,18 +169,17 @@ class WireTest {
       List<KeyState.Holder> holders =
           each.getArray("holders").stream()
               .map(JsonObject.class::cast)
-              .map(
-                  one ->
-                      new KeyState.Holder(
-                          number(one, "token"),
-                          Duration.ofMillis(number(one, "held_ms")),
-                          Duration.ofMillis(number(one, "lease_left_ms")),
-                          Duration.ofSeconds(number(one, "lease_s")),
-                          false,
-                          OptionalInt.empty(),
-                          one.getString("name"),
-                          one.getString("note"),
-                          strings(one, "keys")))
+              .map(one ->
+                  new KeyState.Holder(
+                      number(one, "token"),
+                      Duration.ofMillis(number(one, "held_ms")),
+                      Duration.ofMillis(number(one, "lease_left_ms")),
+                      Duration.ofSeconds(number(one, "lease_s")),
+                      false,
+                      OptionalInt.empty(),
+                      one.getString("name"),
+                      one.getString("note"),
+                      strings(one, "keys")))
               .toList();
       String blocker = each.getString("blocked_by");
       assertEquals(

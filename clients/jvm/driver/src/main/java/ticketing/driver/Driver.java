@@ -52,12 +52,11 @@ public final class Driver {
   private final Map<Integer, ScheduledRun> runs = new HashMap<>();
   private final Set<Integer> blocking = new HashSet<>();
   private final ExecutorService threads =
-      Executors.newCachedThreadPool(
-          task -> {
-            Thread thread = new Thread(task, "driver");
-            thread.setDaemon(true);
-            return thread;
-          });
+      Executors.newCachedThreadPool(task -> {
+        Thread thread = new Thread(task, "driver");
+        thread.setDaemon(true);
+        return thread;
+      });
 
   private Driver() {}
 
@@ -84,11 +83,10 @@ public final class Driver {
       } catch (RuntimeException e) {
         result = CompletableFuture.failedFuture(e);
       }
-      result.whenComplete(
-          (value, error) -> {
-            calls.remove(id);
-            write(error == null ? Map.of("id", id, "ok", value) : failure(id, error));
-          });
+      result.whenComplete((value, error) -> {
+        calls.remove(id);
+        write(error == null ? Map.of("id", id, "ok", value) : failure(id, error));
+      });
     }
     terms.values().forEach(term -> term.fails().complete(false));
     runs.values().forEach(run -> run.end(false));
@@ -126,11 +124,10 @@ public final class Driver {
         Candidate candidate = new Candidate();
         candidates.put(id, candidate);
         LockRequest request = LockRequest.of(key).withLease(millis(call, "lease_ms"));
-        yield onThread(
-            () -> {
-              candidate.lead(broker, request, call.getString("drains"));
-              return EMPTY;
-            });
+        yield onThread(() -> {
+          candidate.lead(broker, request, call.getString("drains"));
+          return EMPTY;
+        });
       }
       case "once" -> {
         LockRequest job = LockRequest.of(key);
@@ -143,12 +140,11 @@ public final class Driver {
       }
       case "end_once" -> runs.get(call.getInt("once")).end(call.getBoolean("fail"));
       case "term" ->
-          onThread(
-              () -> {
-                Candidate.Term term = candidates.get(call.getInt("lead")).nextTerm();
-                terms.put(id, term);
-                return Map.of("token", Long.toString(term.token()));
-              });
+          onThread(() -> {
+            Candidate.Term term = candidates.get(call.getInt("lead")).nextTerm();
+            terms.put(id, term);
+            return Map.of("token", Long.toString(term.token()));
+          });
       case "wait_stop" -> terms.get(call.getInt("term")).stopped().thenApply(ignored -> EMPTY);
       case "finish" ->
           done(() -> terms.get(call.getInt("term")).fails().complete(call.getBoolean("fail")));
@@ -247,41 +243,39 @@ public final class Driver {
 
   private CompletableFuture<?> granted(int id, CompletableFuture<Ticket> future) {
     return track(id, future)
-        .thenApply(
-            ticket -> {
-              tickets.put(id, ticket);
-              return object(
-                  "token",
-                  Long.toString(ticket.token()),
-                  "key",
-                  ticket.key(),
-                  "keys",
-                  ticket.keys(),
-                  "domain",
-                  ticket.domain(),
-                  "shared",
-                  ticket.isShared(),
-                  "slot",
-                  slot(ticket.slot()));
-            });
+        .thenApply(ticket -> {
+          tickets.put(id, ticket);
+          return object(
+              "token",
+              Long.toString(ticket.token()),
+              "key",
+              ticket.key(),
+              "keys",
+              ticket.keys(),
+              "domain",
+              ticket.domain(),
+              "shared",
+              ticket.isShared(),
+              "slot",
+              slot(ticket.slot()));
+        });
   }
 
   private static Object describe(KeyState state) {
     List<?> holders =
         state.holders().stream()
-            .map(
-                each ->
-                    object(
-                        "token",
-                        Long.toString(each.token()),
-                        "name",
-                        each.name(),
-                        "note",
-                        each.note(),
-                        "shared",
-                        each.shared(),
-                        "slot",
-                        slot(each.slot())))
+            .map(each ->
+                object(
+                    "token",
+                    Long.toString(each.token()),
+                    "name",
+                    each.name(),
+                    "note",
+                    each.note(),
+                    "shared",
+                    each.shared(),
+                    "slot",
+                    slot(each.slot())))
             .toList();
     return object("holders", holders, "waiting", state.waiting(), "blocked_by", state.blockedBy());
   }

@@ -18,15 +18,6 @@ import ticketing.TicketBroker;
 final class TicketingExtension implements ParameterResolver, BeforeEachCallback {
   private static final Namespace NAMESPACE = Namespace.create(TicketingExtension.class);
 
-  /** JUnit closes a stored {@code CloseableResource} up to 5.12, and an AutoCloseable after it. */
-  private record Closing<T>(T value, Runnable closer)
-      implements Store.CloseableResource, AutoCloseable {
-    @Override
-    public void close() {
-      closer.run();
-    }
-  }
-
   /** By default JUnit gives a constructor the class's context, which all its tests share. */
   @Override
   public ExtensionContextScope getTestInstantiationExtensionContextScope(ExtensionContext root) {
@@ -44,12 +35,16 @@ final class TicketingExtension implements ParameterResolver, BeforeEachCallback 
   @Override
   public Object resolveParameter(ParameterContext parameter, ExtensionContext context) {
     Store store = context.getStore(NAMESPACE);
-    TemporaryNode node = existingNode(context).orElseGet(() -> newNode(store));
+    TemporaryNode node =
+        existingNode(context)
+            .orElseGet(() ->
+                store.computeIfAbsent(
+                    TemporaryNode.class, _ -> new TemporaryNode(), TemporaryNode.class));
     if (parameter.getParameter().getType() == TemporaryNode.class) {
       return node;
     }
     TicketBroker broker = node.broker();
-    store.put(broker, new Closing<>(broker, broker::close));
+    store.put(broker, broker); // JUnit closes what its store holds.
     return broker;
   }
 
@@ -58,18 +53,12 @@ final class TicketingExtension implements ParameterResolver, BeforeEachCallback 
     existingNode(context).filter(TemporaryNode::isStopped).ifPresent(TemporaryNode::start);
   }
 
-  private static TemporaryNode newNode(Store store) {
-    TemporaryNode node = new TemporaryNode();
-    store.put(TemporaryNode.class, new Closing<>(node, node::close));
-    return node;
-  }
-
   private static Optional<TemporaryNode> existingNode(ExtensionContext context) {
     if (isSpringTest(context)) {
       return Optional.of(SpringSupport.node(context));
     }
-    return Optional.ofNullable(context.getStore(NAMESPACE).get(TemporaryNode.class, Closing.class))
-        .map(stored -> (TemporaryNode) stored.value());
+    return Optional.ofNullable(
+        context.getStore(NAMESPACE).get(TemporaryNode.class, TemporaryNode.class));
   }
 
   private static boolean isSpringTest(ExtensionContext context) {

@@ -123,13 +123,12 @@ public final class TicketingLockProvider implements ExtensibleLockProvider, Auto
         .map(hold -> hold.ticket)
         .filter(ticket -> ticket.key().equals(key) && ticket.isHeld())
         .findAny()
-        .orElseThrow(
-            () ->
-                new LockException(
-                    "this thread does not hold the lock '"
-                        + name
-                        + "': it runs no job of that name, the lease was lost, or lockAtMostFor has"
-                        + " passed; stop the job"));
+        .orElseThrow(() ->
+            new LockException(
+                "this thread does not hold the lock '"
+                    + name
+                    + "': it runs no job of that name, the lease was lost, or lockAtMostFor has"
+                    + " passed; stop the job"));
   }
 
   /**

@@ -26,15 +26,14 @@ final class Relay implements AutoCloseable {
 
   Relay(TemporaryNode node) throws IOException {
     String[] address = node.address().split(":");
-    inBackground(
-        () -> {
-          while (true) {
-            Socket near = server.accept();
-            Socket far = new Socket(address[0], Integer.parseInt(address[1]));
-            inBackground(() -> copy(near, far));
-            inBackground(() -> copy(far, near));
-          }
-        });
+    inBackground(() -> {
+      while (true) {
+        Socket near = server.accept();
+        Socket far = new Socket(address[0], Integer.parseInt(address[1]));
+        inBackground(() -> copy(near, far));
+        inBackground(() -> copy(far, near));
+      }
+    });
     broker =
         TicketBroker.builder()
             .addresses(List.of("127.0.0.1:" + server.getLocalPort()))

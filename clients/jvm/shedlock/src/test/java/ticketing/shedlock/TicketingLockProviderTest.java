@@ -156,11 +156,10 @@ class TicketingLockProviderTest {
   @Test
   void aLastExtensionThatIsOverdueGoesOutAtOnce() throws Exception {
     try (Relay path = new Relay(node)) {
-      path.onGrant.set(
-          () -> {
-            Thread.sleep(1000);
-            return true;
-          });
+      path.onGrant.set(() -> {
+        Thread.sleep(1000);
+        return true;
+      });
       TicketingLockProvider slow = new TicketingLockProvider(path.broker);
       LockConfiguration job =
           new LockConfiguration(
@@ -245,11 +244,10 @@ class TicketingLockProviderTest {
   @Test
   void aGrantThatArrivesAfterLockAtLeastForStartsNoJob() throws Exception {
     try (Relay path = new Relay(node)) {
-      path.onGrant.set(
-          () -> {
-            Thread.sleep(3100);
-            return true;
-          });
+      path.onGrant.set(() -> {
+        Thread.sleep(3100);
+        return true;
+      });
       TicketingLockProvider slow = new TicketingLockProvider(path.broker);
       assertThrows(LockException.class, () -> slow.lock(job("tardy", 3600, 1)));
       awaitFree("tardy");

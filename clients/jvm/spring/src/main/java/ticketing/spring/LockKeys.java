@@ -5,6 +5,7 @@ import java.lang.reflect.Modifier;
 import java.lang.reflect.RecordComponent;
 import java.util.Collection;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
 import org.springframework.util.ClassUtils;
@@ -36,6 +37,8 @@ final class LockKeys {
     }
     if (value instanceof Collection<?> items) {
       items.forEach(LockKeys::checkStable);
+    } else if (value instanceof Optional<?> item) {
+      item.ifPresent(LockKeys::checkStable);
     } else if (value instanceof Record && Modifier.isFinal(toString.getModifiers())) {
       // The compiler's toString(), which is final, prints every component.
       for (RecordComponent component : value.getClass().getRecordComponents()) {

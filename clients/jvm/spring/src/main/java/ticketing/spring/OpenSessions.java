@@ -30,10 +30,9 @@ final class OpenSessions {
     return !sessions.isEmpty()
         && sessions.stream()
             .map(session -> session.getJdbcCoordinator().getLogicalConnection())
-            .allMatch(
-                each ->
-                    each.getConnectionHandlingMode().getReleaseMode()
-                        == ConnectionReleaseMode.ON_CLOSE);
+            .allMatch(each ->
+                each.getConnectionHandlingMode().getReleaseMode()
+                    == ConnectionReleaseMode.ON_CLOSE);
   }
 
   static List<EntityReloader> reloaders() {

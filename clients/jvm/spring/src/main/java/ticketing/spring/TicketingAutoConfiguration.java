@@ -101,24 +101,13 @@ public class TicketingAutoConfiguration {
   }
 
   @Configuration(proxyBeanMethods = false)
-  @ConditionalOnClass(name = "org.springframework.boot.actuate.health.HealthIndicator")
+  @ConditionalOnClass(name = "org.springframework.boot.health.contributor.HealthIndicator")
   @ConditionalOnProperty(name = "management.health.ticketing.enabled", matchIfMissing = true)
   static class HealthConfiguration {
     @Bean
     @ConditionalOnMissingBean(name = "ticketingHealthIndicator")
     TicketingHealthIndicator ticketingHealthIndicator(TicketBroker broker) {
       return new TicketingHealthIndicator(broker);
-    }
-  }
-
-  @Configuration(proxyBeanMethods = false)
-  @ConditionalOnClass(name = "org.springframework.boot.health.contributor.HealthIndicator")
-  @ConditionalOnProperty(name = "management.health.ticketing.enabled", matchIfMissing = true)
-  static class Boot4HealthConfiguration {
-    @Bean
-    @ConditionalOnMissingBean(name = "ticketingHealthIndicator")
-    Boot4HealthIndicator ticketingHealthIndicator(TicketBroker broker) {
-      return new Boot4HealthIndicator(broker);
     }
   }
 

@@ -1,10 +1,11 @@
 package ticketing.spring;
 
-import org.springframework.boot.actuate.health.AbstractHealthIndicator;
-import org.springframework.boot.actuate.health.Health;
+import java.time.Duration;
+import org.springframework.boot.health.contributor.AbstractHealthIndicator;
+import org.springframework.boot.health.contributor.Health;
 import ticketing.TicketBroker;
 
-/** Reports UP while the broker has a session with a serving leader. It needs Spring Boot 3. */
+/** Reports UP while the broker has a session with a serving leader. */
 public final class TicketingHealthIndicator extends AbstractHealthIndicator {
   private final TicketBroker broker;
 
@@ -15,10 +16,10 @@ public final class TicketingHealthIndicator extends AbstractHealthIndicator {
 
   @Override
   protected void doHealthCheck(Health.Builder health) throws InterruptedException {
-    if (BrokerHealth.isUp(broker)) {
+    if (broker.awaitReady(Duration.ofSeconds(1))) {
       health.up();
     } else {
-      health.down().withDetail("reason", BrokerHealth.DOWN_REASON);
+      health.down().withDetail("reason", "no session with a leader; run `ticketing status`");
     }
   }
 }

@@ -1,12 +1,9 @@
 package ticketing.spring;
 
 import java.time.Duration;
-import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.Lock;
 import org.jspecify.annotations.NullMarked;
-import org.jspecify.annotations.Nullable;
 import org.springframework.integration.support.locks.LockRegistry;
-import org.springframework.integration.util.CheckedCallable;
-import org.springframework.integration.util.CheckedRunnable;
 import ticketing.Keys;
 import ticketing.LockRequest;
 import ticketing.TicketBroker;
@@ -16,7 +13,7 @@ import ticketing.TicketLock;
  * Gives out re-entrant locks that their thread owns. It keeps nothing for a key that is not held.
  */
 @NullMarked
-public final class TicketingLockRegistry implements LockRegistry {
+public final class TicketingLockRegistry implements LockRegistry<Lock> {
   private final TicketBroker broker;
   private final String prefix;
   private final Duration lease;
@@ -47,34 +44,5 @@ public final class TicketingLockRegistry implements LockRegistry {
   public TicketLock obtain(Object lockKey) {
     return broker.asLock(
         LockRequest.of(Keys.of(prefix, LockKeys.textOf(lockKey))).withLease(lease));
-  }
-
-  // LockRegistry is generic in Spring Integration 7, where this class implements its raw type.
-  // Without these overrides, callers would see methods that return Object and throw Throwable.
-
-  @Override
-  public <E extends Throwable> void executeLocked(Object lockKey, CheckedRunnable<E> work)
-      throws E, InterruptedException {
-    LockRegistry.super.executeLocked(lockKey, work);
-  }
-
-  @Override
-  public <T extends @Nullable Object, E extends Throwable> T executeLocked(
-      Object lockKey, CheckedCallable<T, E> work) throws E, InterruptedException {
-    return LockRegistry.super.executeLocked(lockKey, work);
-  }
-
-  @Override
-  public <E extends Throwable> void executeLocked(
-      Object lockKey, Duration wait, CheckedRunnable<E> work)
-      throws E, InterruptedException, TimeoutException {
-    LockRegistry.super.executeLocked(lockKey, wait, work);
-  }
-
-  @Override
-  public <T extends @Nullable Object, E extends Throwable> T executeLocked(
-      Object lockKey, Duration wait, CheckedCallable<T, E> work)
-      throws E, InterruptedException, TimeoutException {
-    return LockRegistry.super.executeLocked(lockKey, wait, work);
   }
 }

@@ -40,20 +40,19 @@ public final class TicketingMetrics implements MeterBinder {
         Counter.builder("ticketing.leases.lost")
             .description("Leases that ended before their release")
             .register(meters);
-    broker.addObserver(
-        observation -> {
-          Event event = observation.event();
-          switch (event.type()) {
-            case ACQUIRED, FAILED ->
-                waits.withTag("ticketing.outcome", observation.outcome()).record(event.duration());
-            case RELEASED -> holds.record(event.duration());
-            case LOST -> {
-              holds.record(event.duration());
-              lost.increment();
-            }
-            default -> {}
-          }
-        });
+    broker.addObserver(observation -> {
+      Event event = observation.event();
+      switch (event.type()) {
+        case ACQUIRED, FAILED ->
+            waits.withTag("ticketing.outcome", observation.outcome()).record(event.duration());
+        case RELEASED -> holds.record(event.duration());
+        case LOST -> {
+          holds.record(event.duration());
+          lost.increment();
+        }
+        default -> {}
+      }
+    });
   }
 
   private static Timer.Builder timer(String name, String description) {

@@ -156,13 +156,12 @@ class AutoConfigurationTest {
     TicketingLockRegistry locks = context.getBean(TicketingLockRegistry.class);
     ThreadPoolTaskExecutor executor = context.getBean(ThreadPoolTaskExecutor.class);
     Future<String> task =
-        executor.submit(
-            () -> {
-              while (!executor.getThreadPoolExecutor().isShutdown()) {
-                Thread.sleep(10);
-              }
-              return locks.executeLocked("last task", () -> "done");
-            });
+        executor.submit(() -> {
+          while (!executor.getThreadPoolExecutor().isShutdown()) {
+            Thread.sleep(10);
+          }
+          return locks.executeLocked("last task", () -> "done");
+        });
     context.close();
     assertEquals("done", task.get());
     assertTrue(broker.isClosed());
@@ -198,10 +197,8 @@ class AutoConfigurationTest {
           assertFalse(executor.getThreadPoolExecutor().isShutdown());
         };
     Future<TicketException> election =
-        executor.submit(
-            () ->
-                assertThrows(
-                    TicketException.class, () -> broker.lead(LockRequest.of("leader"), task)));
+        executor.submit(() ->
+            assertThrows(TicketException.class, () -> broker.lead(LockRequest.of("leader"), task)));
     Ticket ticket = term.get();
     try (var child = new AnnotationConfigApplicationContext()) {
       child.setParent(context);
@@ -227,10 +224,8 @@ class AutoConfigurationTest {
           heldAtDestruction.join();
         };
     var election =
-        CompletableFuture.supplyAsync(
-            () ->
-                assertThrows(
-                    TicketException.class, () -> broker.lead(LockRequest.of("deaf"), task)));
+        CompletableFuture.supplyAsync(() ->
+            assertThrows(TicketException.class, () -> broker.lead(LockRequest.of("deaf"), task)));
     term.get();
     context.close();
     assertTrue(heldAtDestruction.get());
@@ -270,15 +265,14 @@ class AutoConfigurationTest {
     }
     assertEquals(1, meters.get("ticketing.leases.lost").counter().count());
     Map.of("granted", 2L, "timeout", 1L)
-        .forEach(
-            (outcome, count) ->
-                assertEquals(
-                    count,
-                    meters
-                        .get("ticketing.wait.duration")
-                        .tag("ticketing.outcome", outcome)
-                        .timer()
-                        .count()));
+        .forEach((outcome, count) ->
+            assertEquals(
+                count,
+                meters
+                    .get("ticketing.wait.duration")
+                    .tag("ticketing.outcome", outcome)
+                    .timer()
+                    .count()));
     meters.forEachMeter(meter -> assertFalse(meter.getId().toString().contains("measured")));
   }
 }

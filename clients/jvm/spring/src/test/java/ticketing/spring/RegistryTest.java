@@ -10,6 +10,7 @@ import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.BlockingQueue;
@@ -19,7 +20,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.SpringBootConfiguration;
-import org.springframework.boot.actuate.health.Status;
+import org.springframework.boot.health.contributor.Status;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.context.annotation.Bean;
@@ -81,7 +82,7 @@ class RegistryTest {
   @Test
   void aKeyWhoseTextCanDifferBetweenProcessesIsRefused() throws InterruptedException {
     for (Object part : List.of(new Object(), new long[] {1}, Set.of(1, 2), Map.of(1, 2))) {
-      for (Object key : List.of(part, List.of(part), new Seat(part))) {
+      for (Object key : List.of(part, List.of(part), Optional.of(part), new Seat(part))) {
         assertThrows(InvalidInputException.class, () -> locks.obtain(key));
       }
     }

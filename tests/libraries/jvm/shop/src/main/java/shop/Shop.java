@@ -13,7 +13,6 @@ import org.springframework.context.ApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.task.AsyncTaskExecutor;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
-import org.springframework.integration.support.locks.LockRegistry;
 import ticketing.StaleTokenException;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
@@ -43,8 +42,6 @@ public class Shop {
       case "describe" ->
           SpringBootVersion.getVersion()
               + " "
-              + LockRegistry.class.getPackage().getImplementationVersion().charAt(0)
-              + " "
               + Thread.currentThread().getClass().getSimpleName();
       case "health" -> evaluate("healthEndpoint", "healthForPath('ticketing').status");
       case "grants" ->
@@ -57,7 +54,6 @@ public class Shop {
     };
   }
 
-  /** Actuator's types are in different packages in Spring Boot 3 and 4. */
   private Object evaluate(String bean, String expression) {
     return new SpelExpressionParser().parseExpression(expression).getValue(context.getBean(bean));
   }

@@ -18,12 +18,10 @@ public final class VirtualThreads {
   private static int entered;
 
   public static void main(String[] arguments) throws Exception {
-    // This project is compiled for Java 17, which lacks the method.
-    var threads =
-        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+    ExecutorService threads = Executors.newVirtualThreadPerTaskExecutor();
     try (TicketBroker broker = TicketBroker.fromConfig()) {
       List<Future<?>> calls = new ArrayList<>();
-      try (Ticket ignored = broker.lock("virtual")) {
+      try (Ticket _ = broker.lock("virtual")) {
         for (int each = 0; each < WAITERS / 2; each++) {
           calls.add(threads.submit(() -> withTicket(broker)));
           calls.add(threads.submit(() -> withView(broker.asLock("virtual"))));
@@ -40,7 +38,7 @@ public final class VirtualThreads {
   }
 
   private static int withTicket(TicketBroker broker) throws InterruptedException {
-    try (Ticket ignored = broker.lock("virtual")) {
+    try (Ticket _ = broker.lock("virtual")) {
       return ++entered;
     }
   }
