@@ -26,7 +26,7 @@ _NOT_FOR_PYTHON_OR_TYPESCRIPT = {
         "a_wait_for_readiness_fails_if_the_search_finds_no_proof",
     ),
 }
-_WITHOUT_THE_BOUND = ("go", "jvm", "rust", "typescript")
+_WITHOUT_THE_BOUND = ("go", "rust")
 _NOT_WITHOUT_THE_BOUND = {
     "each request of a try-acquire gets its own 5 s": (
         "a_try_that_is_sent_back_late_ends_within_the_bound",

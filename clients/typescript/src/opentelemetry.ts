@@ -25,10 +25,9 @@ const EXPECTED_OUTCOMES = ["granted", "timeout", "cancelled"];
  */
 export function openTelemetry(options: OpenTelemetryOptions = {}): (event: DetailedEvent) => void {
   checkOptions(options, ["tracerProvider", "meterProvider"]);
-  const tracer = (options.tracerProvider ?? trace).getTracer(SCOPE);
   let instruments: ReturnType<typeof createInstruments> | undefined;
   return (event) => {
-    // Unlike a tracer, a meter from before the SDK's start would record nothing for ever.
+    // A meter or a tracer from before the SDK's start can record nothing for ever, so each event looks them up.
     const provider = options.meterProvider ?? metrics.getMeterProvider();
     if (instruments?.provider !== provider) instruments = createInstruments(provider);
     const { kind, durationMs, time } = event;
@@ -38,6 +37,7 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): (event: Detai
 
     const outcome = outcomeOf(event);
     instruments.wait.record(durationMs / 1000, { "ticketing.outcome": outcome });
+    const tracer = (options.tracerProvider ?? trace).getTracer(SCOPE);
     const span = tracer.startSpan("ticketing.acquire", {
       startTime: time - durationMs,
       attributes: { "ticketing.key": event.keys.join(","), "ticketing.outcome": outcome },

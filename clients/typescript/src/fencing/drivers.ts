@@ -194,7 +194,7 @@ async function inOrmTransaction(
   }
 }
 
-/** Knex and TypeORM refuse the statements of a finished transaction themselves. Drizzle and Kysely do not. */
+/** Knex and TypeORM refuse the statements of a finished transaction themselves. Drizzle does not, and a hook's ORM may not. */
 function lend(orm: Driver, transaction: Driver, loan: Loan, guard: Guard | undefined): unknown {
   const { session } = transaction;
   if (session?.client && orm.session && session.client !== orm.session.client) {

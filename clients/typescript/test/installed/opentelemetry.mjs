@@ -44,7 +44,8 @@ assert.equal(await ticket.release(), false);
 await node.stop();
 await traced("unavailable", () => broker.lock("a", { waitMs: 100 }));
 await node.close();
-while (spans.getFinishedSpans().length < parents.size) await setTimeout(10);
+const signal = AbortSignal.timeout(30_000);
+while (spans.getFinishedSpans().length < parents.size) await setTimeout(10, undefined, { signal });
 await reader.forceFlush();
 
 const byOutcome = new Map(
