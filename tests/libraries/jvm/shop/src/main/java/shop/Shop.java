@@ -40,9 +40,7 @@ public class Shop {
   Object answer(String... words) throws InterruptedException {
     return switch (words[0]) {
       case "describe" ->
-          SpringBootVersion.getVersion()
-              + " "
-              + Thread.currentThread().getClass().getSimpleName();
+          SpringBootVersion.getVersion() + " " + Thread.currentThread().getClass().getSimpleName();
       case "health" -> evaluate("healthEndpoint", "healthForPath('ticketing').status");
       case "grants" ->
           evaluate(

@@ -46,7 +46,8 @@ class JdbcTest extends OnADatabase {
     other.execute(
         """
         DROP TABLE IF EXISTS sales, shop.sales; DELETE FROM ticketing_marks;
-        CREATE SCHEMA IF NOT EXISTS shop; CREATE TABLE sales (); CREATE TABLE shop.sales ()""");
+        CREATE SCHEMA IF NOT EXISTS shop; CREATE TABLE sales (); CREATE TABLE shop.sales ()\
+        """);
   }
 
   private static void execute(Connection db, String sql) throws SQLException {
@@ -227,12 +228,11 @@ class JdbcTest extends OnADatabase {
         assertThrows(
             TicketException.class,
             () ->
-                sellAnd(
-                    (db, ticket) -> {
-                      broker.adopt(ticket.key(), ticket.token()).close();
-                      ticket.extendAsync();
-                      Thread.sleep(200_000);
-                    }));
+                sellAnd((db, ticket) -> {
+                  broker.adopt(ticket.key(), ticket.token()).close();
+                  ticket.extendAsync();
+                  Thread.sleep(200_000);
+                }));
     assertEquals(TicketException.Kind.LEASE_LOST, error.kind());
     assertFalse(Thread.interrupted());
     assertEquals(0, count("sales"));

@@ -62,7 +62,8 @@ class JpaTest extends OnADatabase {
         INSERT INTO sale (seat_id) VALUES (1);
         INSERT INTO offer (id) VALUES (1);
         INSERT INTO voucher (id) VALUES (1);
-        INSERT INTO stay (room, night) VALUES (1, 2)""");
+        INSERT INTO stay (room, night) VALUES (1, 2)\
+        """);
     entities = factory.createEntityManager();
     TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
     seat = entities.find(Seat.class, 1);
