@@ -50,6 +50,9 @@ final class Lease extends Timers.Task {
   /** Whether an automatic extension or inspection is open. */
   private boolean asking;
 
+  /** Whether the latest extension is unconfirmed, so that no option explains a loss. */
+  private volatile boolean extensionUnconfirmed;
+
   private long retryAt;
 
   /** When the wall clock last jumped, unless the leader has answered a later request. */
@@ -237,7 +240,7 @@ final class Lease extends Timers.Task {
 
   /** Names the caller's own option, if that has let the lease run out. */
   private synchronized String ownCause(long now) {
-    if (gone || now < end || end - grantedAt < request.extendFor) {
+    if (gone || extensionUnconfirmed || now < end || end - grantedAt < request.extendFor) {
       return "";
     }
     return request.extendFor == 0
@@ -290,6 +293,7 @@ final class Lease extends Timers.Task {
     } else if (release != null) {
       result.completeExceptionally(InvalidInputException.released(request.key()));
     } else {
+      extensionUnconfirmed = true;
       Control control =
           new Control(
               engine,
@@ -306,6 +310,7 @@ final class Lease extends Timers.Task {
                   lose(true, "the cluster says that it is not held");
                 }
                 boolean held = reply.held && prolong(reply.provenEnd);
+                extensionUnconfirmed = !held;
                 if (held) {
                   report(Event.Type.EXTENDED, 0);
                 }

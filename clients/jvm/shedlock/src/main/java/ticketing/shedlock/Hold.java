@@ -149,8 +149,8 @@ final class Hold {
   }
 
   /**
-   * That caller never extends again after an exception, and a wait would hold up its other jobs. So
-   * it waits for no reply, and the timer keeps trying while the lease lasts.
+   * A wait would hold up that caller's other jobs. So it waits for no reply, and the timer keeps
+   * trying while the lease lasts.
    */
   private static boolean isKeepAliveProvider() {
     String name = KeepAliveLockProvider.class.getName();

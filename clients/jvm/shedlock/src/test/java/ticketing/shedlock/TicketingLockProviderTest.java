@@ -325,10 +325,9 @@ class TicketingLockProviderTest {
     var byHand =
         new ScheduledThreadPoolExecutor(1) {
           @Override
-          public ScheduledFuture<?> scheduleAtFixedRate(
-              Runnable task, long first, long period, TimeUnit unit) {
+          public ScheduledFuture<?> schedule(Runnable task, long delay, TimeUnit unit) {
             extension.complete(task);
-            return schedule(() -> {}, 0, unit);
+            return super.schedule(() -> {}, 0, unit);
           }
         };
     try (Relay path = new Relay(node)) {
