@@ -23,6 +23,7 @@ from ticketing.reports.models import AuditAction, ProcessStatus
 from ticketing.server import chrony
 from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.fingerprints import (
+    TRUST_KINDS,
     Loaded,
     changed_names,
     loaded_certificates,
@@ -306,10 +307,14 @@ class Service:
                 tls=fresh.tls,
                 files=fresh.files,
             )
+            withdrawn = any(set(self._loaded[kind]) - set(loaded[kind]) for kind in TRUST_KINDS)
             self._loaded = loaded
             self._restart_needed = changed_keys(self.settings.fixed, fresh.fixed)
             self.shell.tls = contexts
             self.node.reload(node_settings)
+            if withdrawn:
+                # Only a link's handshake checks these credentials. Peers that have current ones dial again at once.
+                self.shell.peers.abort_all()
             self.reload_fault = self.reload_pending = None
             fields = {name: value for name, value in changes.items() if value}
             self.log("audit", "reloaded", **fields, action=AuditAction(Code.RELOADED))

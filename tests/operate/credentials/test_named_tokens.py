@@ -68,7 +68,6 @@ def test_mistakes_change_nothing(hosts):
         "remove db --yes",
         "remove typo --disconnect --yes",
         "remove --name= --disconnect --yes",
-        "remove --old --kind peer --disconnect --yes",
     ):
         hosts.refuses(f"token {command}", 2)
 

@@ -182,11 +182,11 @@ async def test_every_old_credential_is_refused_and_every_old_connection_closed(s
     )
     await site.run_process(f"extend seat {held} --lease 250")
     await site.follow("3. Replace the CA")
+    assert links.isdisjoint(site.peer_links())
     await site.follow("4. Replace the tokens")
     await until(lambda: not any(session.is_open for session in sessions), "the old sessions close")
     assert not re.search("still accepts|unfinished", await site.follow("5. Close the old connections"))
 
-    assert links.isdisjoint(site.peer_links())
     await asyncio.wait_for(asyncio.gather(*(each.read() for each in streams), return_exceptions=True), 30)
     assert not any(await try_all(site.session, client_tokens))
     assert not any(await try_all(site.stream, admin_tokens))
