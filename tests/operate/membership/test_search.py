@@ -46,9 +46,13 @@ SCHEDULES = {
         "form-by-hand",
         [(21, "ctrl-c"), (21, "new-host-dies")],
     ),
+    "a rebuild is interrupted between the operator's files": (
+        "in-place",
+        [(0, "lost-directory"), ("write ticketing-cluster/admin.toml", "undo")],
+    ),
     "a rebuild is interrupted while it creates a node's files": (
         "in-place",
-        [(0, "lost-directory"), (6, "undo")],
+        [(0, "lost-directory"), ("move node-2", "undo")],
     ),
     "a backup hides the first host of a recovery": (
         "form-by-hand",

@@ -12,7 +12,7 @@ from ticketing.paths import exists
 
 
 def missing_files(cluster: ClusterDirectory, nodes: NodeList, ssh_user: str) -> Changes:
-    """Return `client.toml`, `admin.toml` and `ca/ca.pem` for a node list, as far as they are missing."""
+    """Return `ca/ca.pem`, `client.toml` and `admin.toml` for a node list, as far as they are missing."""
     settings = max((node.settings for node in cluster.all_nodes()), key=lambda own: own.node.generation)
     specs, tls = nodes.nodes, settings.tls is not None
     # During a rotation the last token is the new one.
@@ -24,5 +24,6 @@ def missing_files(cluster: ClusterDirectory, nodes: NodeList, ssh_user: str) -> 
         cluster.root / ADMIN_FILE: admin_toml(specs, token=admin_token, tls=tls, ssh_user=ssh_user).encode(),
     }
     if settings.tls is not None:
-        files[cluster.root / CA_FOLDER / "ca.pem"] = read_bytes(settings.tls.ca)
+        # This comes first, because no command could read the other two if an interruption left them without it.
+        files = {cluster.root / CA_FOLDER / "ca.pem": read_bytes(settings.tls.ca)} | files
     return {path: content for path, content in files.items() if not exists(path)}
