@@ -9,6 +9,7 @@ import datetime
 import os
 import shutil
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
@@ -22,7 +23,7 @@ from ticketing.config.directory.find import is_running
 from ticketing.config.edit import edited
 from ticketing.config.load import LoadedNode, load_node
 from ticketing.config.named_tokens import tokens_content
-from ticketing.config.node_list import is_adoptable, node_edits
+from ticketing.config.node_list import is_adoptable, local_list, node_edits
 from ticketing.config.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.config.revision import read_revision, with_revision
 from ticketing.config.topology import certificate_hosts
@@ -76,6 +77,15 @@ def being_replaced(cluster: ClusterDirectory) -> list[str]:
     resize, pending = cluster.operations.resize, cluster.operations.replacements
     names = {*unfinished_replacements(cluster), *(name for name in pending if pending[name].recorded)}
     return sorted(names - set(resize.directories if resize else ()))
+
+
+def pushable(cluster: ClusterDirectory, nodes: Iterable[LoadedNode]) -> list[LoadedNode]:
+    """Leave out each node whose host may hold the files of its unfinished replacement."""
+    listed = local_list(cluster)
+    prepared = (load_node(path).spec for path in unfinished_replacements(cluster).values())
+    waiting = (spec for spec in prepared if not listed.retires(spec.name, spec.generation, 0, spec.peer))
+    taken = {spec.peer for spec in waiting if spec not in listed.nodes}
+    return [node for node in nodes if node.spec.peer not in taken]
 
 
 def read_command(directory: Path) -> OperatorCommand | None:

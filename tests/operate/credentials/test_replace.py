@@ -87,7 +87,8 @@ def test_unfinished_replacement_blocks_credential_changes(hosts, options):
     hosts.run(f"{REPLACE} --no-wait {options}")
     for command in (
         "token add",
-        "token remove --old --yes",
+        "token add --name new",
+        "token remove --old --kind peer --yes",
         "token rotate",
         "cert add-ca",
         "cert rotate --ca",

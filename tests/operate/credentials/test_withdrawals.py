@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from itertools import count
 from unittest import mock
 
@@ -78,6 +79,30 @@ def test_with_nodes_down_it_delivers_what_it_can_and_a_repeat_finishes(make_host
     assert keeping(hosts, before) == []
     if "update" not in command:
         hosts.refuses(command, 10 if "--old" in command or "cert" in command else 2)
+
+
+@pytest.mark.parametrize(
+    ("mode", "change"),
+    [
+        ("local", "node replace --node 2 --yes"),
+        ("ssh", "node replace --node 2 --host b.example --yes"),
+        ("ssh", "node replace --node 2 --host d.example --yes"),
+        ("ssh", "resize --nodes 5 --host d.example,e.example --yes"),
+    ],
+)
+@pytest.mark.parametrize("command", [each for each in WITHDRAWALS if not re.search("peer|cert", each)])
+def test_unfinished_change_of_nodes_does_not_delay_a_token(make_hosts, mode, change, command):
+    hosts, command, before = prepared(make_hosts, mode, command)
+    if "b.example" in change:  # The host has lost its disk.
+        del hosts.running["node-2"]
+        shutil.rmtree(hosts.directories.pop("node-2"))
+    hosts.run(f"{change} --no-wait")
+    hosts.run(command, 9)
+    assert "is unfinished, so a new node may have the old files" in hosts.output
+    assert keeping(hosts, before) == []
+    assert hosts.run(change)["state"] == "done"
+    assert keeping(hosts, before) == []
+    hosts.run(command)
 
 
 @pytest.mark.parametrize("command", WITHDRAWALS)

@@ -8,6 +8,7 @@ from ticketing.advice import Prose, cmd
 from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.bookkeeping import bookkeeping_warnings
 from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.replacement import pushable
 from ticketing.console.errors import warn
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import NODE_FILE
@@ -16,7 +17,6 @@ from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import ReloadResult, size_problems
 from ticketing.operate.credentials.rollout import Rollout
 from ticketing.operate.membership.adopt import adopt_newest_list
-from ticketing.operate.membership.hosts import pushable
 from ticketing.operate.remote.push import (
     HostPlan,
     plan_push,
