@@ -27,6 +27,7 @@ def missing(*_):
 
 asyncio.BaseEventLoop.add_signal_handler = missing
 asyncio.SelectorEventLoop.add_signal_handler = missing
+asyncio.new_event_loop().close()  # asyncio chooses its loop now, because it cannot load that of Windows here.
 sys.platform = "win32"
 
 from ticketing.client import TicketBroker
