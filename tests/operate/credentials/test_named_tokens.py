@@ -159,7 +159,7 @@ def test_other_rotations_and_replacement_keep_named_tokens(make_hosts):
         assert (exported / "ca.pem").read_bytes() == (hosts.root / "ca/ca.pem").read_bytes()
     before = (exported / "client.toml").read_text()
     hosts.run("node replace --node 2 --yes --host d.example --no-wait")
-    hosts.refuses("token remove billing --yes", 9)
+    hosts.refuses("token rotate --name billing", 9)
     hosts.run("node replace --node 2 --yes")
     assert_works(hosts)
     node = load_node(hosts.root / "node-2")
