@@ -31,7 +31,9 @@ def run(broker, source, suite):
             pass
 
     names = set(unittest.defaultTestLoader.getTestCaseNames(Tests)) - NOT_FOR_A_MUTEX.keys()
-    return unittest.TextTestRunner().run(unittest.TestSuite(map(Tests, sorted(names))))
+    # Other tests drop a held mutex, and that warning starts the log's thread, which would count as a leak.
+    ordered = sorted(names, key=lambda name: (name != "test_thread_leak", name))
+    return unittest.TextTestRunner().run(unittest.TestSuite(map(Tests, ordered)))
 
 
 def main(source, config, suite):
