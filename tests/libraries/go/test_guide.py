@@ -68,14 +68,14 @@ func main() {
 	case "book":
 		fmt.Println(book(ctx, broker, must(sql.Open("pgx", os.Args[2])), os.Args[3]))
 	case "lead":
-		leadOneTerm(ctx, broker, must(gorm.Open(postgres.Open(os.Args[2]))), os.Args[3])
+		db := must(gorm.Open(postgres.Open(os.Args[2])))
+		leadOneTerm(ctx, broker, db, os.Args[3], must(time.ParseDuration(os.Args[4])))
 	default:
 		others(ctx, broker)
 	}
 }
 
-// The long lease keeps a frozen program from noticing its loss, so only the database can stop its save.
-func leadOneTerm(ctx context.Context, broker *ticketing.Broker, db *gorm.DB, name string) {
+func leadOneTerm(ctx context.Context, broker *ticketing.Broker, db *gorm.DB, name string, lease time.Duration) {
 	broker.Lead(ctx, "books", func(term context.Context, ticket *ticketing.Ticket) error {
 		err := keepLedger(term, ticket, db, func(term context.Context, state string) string {
 			var mark uint64
@@ -88,7 +88,7 @@ func leadOneTerm(ctx context.Context, broker *ticketing.Broker, db *gorm.DB, nam
 		})
 		fmt.Println(err == nil)
 		return err
-	}, ticketing.Lease(250*time.Second))
+	}, ticketing.Lease(lease))
 }
 
 func others(ctx context.Context, broker *ticketing.Broker) {
@@ -188,11 +188,11 @@ def freeze(examples, db, postgres):  # noqa: F811
     """A function that runs a sample for two holders, and freezes the first before a statement."""
     answers = {"201": WROTE, "409": DECLINED, "503": FAILED, "true": WROTE, "false": FAILED}
 
-    def freeze(sample, key, statement):
+    def freeze(sample, key, statement, *arguments):
         def holder(name, port):
             url = f"postgresql://{USER}@127.0.0.1:{port}/{db.info.dbname}?sslmode=disable"
             env = {"TICKETING_CONFIG": str(node.config), "GORACE": "atexit_sleep_ms=0"}
-            return answers[run(examples, sample, url, name, env=env).split()[-1]]
+            return answers[run(examples, sample, url, name, *arguments, env=env).split()[-1]]
 
         return freeze_before(
             statement, holder, socket=postgres.folder / ".s.PGSQL.5432", expire=lambda: node.expire(key)
@@ -207,9 +207,10 @@ def test_a_frozen_buyer_sells_no_seat_twice(freeze, db):
     check(anna, ben, db.execute("SELECT owner FROM seats").fetchone(), places=1)
 
 
-@pytest.mark.parametrize("statement", [b"AS working", b"UPDATE ledger"])
-def test_a_deposed_program_saves_nothing(freeze, db, statement):
-    anna, ben = freeze("lead", "books", statement)
+@pytest.mark.parametrize(("statement", "lease"), [(b"AS working", "250s"), (b"UPDATE ledger", "5s")])
+def test_a_deposed_program_saves_nothing(freeze, db, statement, lease):
+    """The long lease hides the loss, so only the mark stops the save. The short one is the save's idle limit."""
+    anna, ben = freeze("lead", "books", statement, lease)
     check(anna, ben, db.execute("SELECT state FROM ledger").fetchone()[0].split())
 
 
