@@ -42,8 +42,10 @@ type acquire struct {
 	parkedAt  instant
 	blocker   *command // an unconfirmed cancel or release that the next request must follow
 	notBefore instant
-	refusals  int // V replies
-	timer     timer
+	refusals  int   // V replies
+	timer     timer // of the present step
+	limit     timer // of the whole call
+	draining  bool  // the limit has passed, and the sockets get a last read
 }
 
 func (a *acquire) key() string { return a.frame.Keys[0] }
@@ -102,6 +104,7 @@ func (e *engine) dispatch(a *acquire) {
 	case e.mustThrottle(a, s) && (!e.tooLate(a) || e.now >= s.stallsAt()):
 		e.throttle(a, s)
 	case e.holdBack(a, s):
+		e.startLimit(a)
 		e.park(a)
 	case !e.tooLate(a):
 		e.sendAcquire(a, s)
@@ -195,6 +198,7 @@ func (e *engine) holdBack(a *acquire, s *session) bool {
 
 func (e *engine) sendAcquire(a *acquire, s *session) {
 	e.unlist(a)
+	e.startLimit(a)
 	const longest = wire.MaxWaitSeconds * time.Second
 	left := max(a.deadline-e.now, 0)
 	a.session, a.sentAt, a.last, a.roundTrip = s, e.now, left <= longest, s.roundTrip
@@ -244,6 +248,7 @@ func (e *engine) unlist(a *acquire) {
 
 func (e *engine) conclude(a *acquire, t *Ticket, err *Error) {
 	e.unlist(a)
+	e.timers.stop(&a.limit)
 	e.uncountWaiting(a)
 	if !a.overLimit {
 		e.noteOutage(err)

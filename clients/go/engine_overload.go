@@ -109,6 +109,7 @@ func (e *engine) throttle(a *acquire, s *session) {
 		e.backlogSince = e.now
 	}
 	e.enlist(a, &e.backlog)
+	e.timers.stop(&a.limit)
 	a.overtimeEnd = 0
 	due := a.deadline
 	if a.try() {

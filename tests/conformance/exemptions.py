@@ -26,14 +26,7 @@ _NOT_FOR_PYTHON_OR_TYPESCRIPT = {
         "a_wait_for_readiness_fails_if_the_search_finds_no_proof",
     ),
 }
-_WITHOUT_THE_BOUND = ("go", "rust")
-_NOT_WITHOUT_THE_BOUND = {
-    "each request of a try-acquire gets its own 5 s": (
-        "a_try_that_is_sent_back_late_ends_within_the_bound",
-        "a_try_behind_a_slow_release_of_its_broker_ends_within_the_bound",
-    ),
-}
-_ALL = _NOT_WITHOUT_THE_BOUND | _NOT_WITHOUT_ACQUIRE | _NOT_FOR_RUST | _NOT_FOR_PYTHON_OR_TYPESCRIPT
+_ALL = _NOT_WITHOUT_ACQUIRE | _NOT_FOR_RUST | _NOT_FOR_PYTHON_OR_TYPESCRIPT
 EXEMPT = {name for names in _ALL.values() for name in names}
 
 
@@ -44,6 +37,4 @@ def exemption(library: Library, scenario: str) -> str:
         table = _NOT_FOR_RUST
     elif library.name.startswith(("python", "typescript")):
         table = table | _NOT_FOR_PYTHON_OR_TYPESCRIPT
-    if library.name.startswith(_WITHOUT_THE_BOUND):
-        table = table | _NOT_WITHOUT_THE_BOUND
     return next((reason for reason, names in table.items() if scenario in names), "")

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{MILLISECOND, Nanos, SECOND, less_drift};
+use crate::core::call_limit::CallLimit;
 use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
 use crate::core::types::RequestId;
-use crate::core::{HANDOVER, UNSENT_MAX};
+use crate::core::{HANDOVER, RETRY_TIMEOUT, UNSENT_MAX};
 use crate::error::{CUT_SHORT, TicketError, outage, runtime_ended};
 use crate::events::Call;
 use crate::explain::explain;
@@ -21,8 +22,6 @@ use crate::ticket::Ticket;
 
 const RETRY_MIN: Nanos = 10 * MILLISECOND;
 const RETRY_MAX: Nanos = 200 * MILLISECOND;
-/// How long a try-acquire waits for the broker's own release of its key. It waits as long for a connection.
-const OWN_RELEASE: Duration = Duration::from_secs(3);
 
 /// Validated arguments.
 pub(crate) struct AcquireArgs {
@@ -49,27 +48,21 @@ fn retry_pause(number: u32) -> Nanos {
     if number < 2 { 0 } else { (RETRY_MIN << (number - 2).min(10)).min(RETRY_MAX) }
 }
 
-/// The time that a call gets after its wait to follow a change of leader. A call gets it once.
+/// The time that a call has left for following a change of leader. All of its requests share it.
 #[derive(Default)]
-pub(crate) struct Overtime(Option<Nanos>);
-
-impl Overtime {
-    /// When the call must give up. It may have left the backlog long after its `deadline`.
-    pub(crate) fn limit(&mut self, handle: &Handle, deadline: Nanos) -> Nanos {
-        let now = handle.now();
-        let from = if now < deadline { deadline } else { *self.0.get_or_insert(now) };
-        from + handle.with(|core| core.pool.grace())
-    }
+pub(crate) struct Overtime {
+    /// When the call first got `V` or lost a request after its wait. It may have left the backlog long after that wait.
+    began: Option<Nanos>,
+    ends_by: CallLimit,
 }
 
-/// When a try-acquire first got `V` or lost its request in a handover.
-#[derive(Default)]
-pub(crate) struct Setback(Option<Nanos>);
-
-impl Setback {
-    /// Records a setback, and returns when the try-acquire must stop repeating.
-    pub(crate) fn limit(&mut self, handle: &Handle) -> Nanos {
-        *self.0.get_or_insert_with(|| handle.now()) + HANDOVER
+impl Overtime {
+    /// Records a setback, and returns when the call must stop repeating.
+    pub(crate) fn limit(&mut self, handle: &Handle, args: &AcquireArgs) -> Nanos {
+        let (now, deadline) = (handle.now(), args.claim.deadline);
+        let from = if args.wait > 0 && now < deadline { deadline } else { *self.began.get_or_insert(now) };
+        let allowed = if args.wait == 0 { HANDOVER } else { handle.with(|core| core.pool.grace()) };
+        self.ends_by.due(now).min(from + allowed)
     }
 }
 
@@ -80,9 +73,15 @@ struct PendingAcquire<'a> {
 }
 
 impl PendingAcquire<'_> {
-    async fn outcome(&mut self) -> Outcome {
+    async fn outcome(&mut self, ends_by: &mut CallLimit) -> Outcome {
         let Some(id) = self.id else { return Outcome::Closed };
-        let outcome = poll_fn(|context| self.handle.with(|core| core.poll_acquire(id, context))).await;
+        let outcome = poll_fn(|context| {
+            self.handle.with(|core| {
+                *ends_by = core.call_limit(id);
+                core.poll_acquire(id, context)
+            })
+        })
+        .await;
         self.id = None;
         outcome
     }
@@ -99,7 +98,7 @@ impl Drop for PendingAcquire<'_> {
 
 pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
     let call = handle.call(&args.claim.keys).map(Call::asked);
-    let outcome = request(handle, &args, false, &mut Setback::default()).await;
+    let outcome = request(handle, &args, false, &mut Overtime::default()).await;
     match finish(handle, &args, outcome, call) {
         Ok(ticket) => Ok(ticket.with_upkeep(0)),
         Err(error) => Err(explain(handle, &args.claim, error).await),
@@ -111,29 +110,35 @@ pub(crate) async fn request(
     handle: &Handle,
     args: &AcquireArgs,
     repeat: bool,
-    setback: &mut Setback,
+    overtime: &mut Overtime,
 ) -> Result<Outcome, TicketError> {
     let wait_end = if args.wait == 0 { 0 } else { args.claim.deadline };
     // A try-acquire would find its key still held by a release that no caller waited for.
     if args.wait == 0
         && let Some(watch) = handle.with(|core| core.dispatcher.retries.watch_releases(&args.claim.keys))
     {
-        handle.confirmed(watch, OWN_RELEASE).await;
+        let now = handle.now();
+        if !args.claim.insists {
+            overtime.ends_by.start(args.claim.deadline, now);
+        }
+        let left = overtime.ends_by.due(now).saturating_sub(now);
+        handle.confirmed(watch, Duration::from_nanos(left.min(RETRY_TIMEOUT))).await;
     }
-    let (mut retries, mut overtime) = (0, Overtime::default());
+    let mut retries = 0;
     loop {
         handle.bind()?;
         let now = handle.now();
         let submitted = handle.with(|core| {
             ensure_granting(core)?;
-            core.acquire(args.claim.clone(), wait_end, args.lease, repeat || retries > 0, now).ok_or_else(|| {
+            let claim = Claim { ends_by: overtime.ends_by, ..args.claim.clone() };
+            core.acquire(claim, wait_end, args.lease, repeat || retries > 0, now).ok_or_else(|| {
                 TicketError::Busy {
                     detail: format!("this broker already has {UNSENT_MAX} unsent acquires; retry later"),
                 }
             })
         });
         let mut pending = PendingAcquire { handle, id: Some(submitted?) };
-        let outcome = pending.outcome().await;
+        let outcome = pending.outcome(&mut overtime.ends_by).await;
         if outcome == Outcome::Saturated {
             // A refusal is immediate, so a caller that retries at once would never let the backlog drain.
             tokio::task::yield_now().await;
@@ -141,7 +146,7 @@ pub(crate) async fn request(
         if outcome != Outcome::NotLeading {
             return Ok(outcome);
         }
-        let limit = if wait_end == 0 { setback.limit(handle) } else { overtime.limit(handle, wait_end) };
+        let limit = overtime.limit(handle, args);
         if handle.now() >= limit {
             return Ok(if wait_end == 0 { Outcome::NotLeading } else { Outcome::WaitExpired });
         }

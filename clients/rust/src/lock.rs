@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::acquire::{AcquireArgs, Overtime, Setback, finish, request};
+use crate::acquire::{AcquireArgs, Overtime, finish, request};
 use crate::arguments;
 use crate::clock::{Nanos, SECOND, nanos};
 use crate::core::RETRY_TIMEOUT;
@@ -233,13 +233,13 @@ fn admit<'a>(handle: &'a Handle, claim: &'a Claim, limit: usize) -> Result<Waiti
 /// Repeats the request when the server's longest wait is over, and when the request is lost.
 async fn request_until_deadline(handle: &Handle, args: &AcquireArgs) -> Result<Outcome, TicketError> {
     let deadline = args.claim.deadline;
-    let (mut repeat, mut overtime, mut setback) = (false, Overtime::default(), Setback::default());
+    let (mut repeat, mut overtime) = (false, Overtime::default());
     loop {
         let wait_end = deadline.min(handle.now() + WAIT_MAX * SECOND);
-        match request(handle, args, repeat, &mut setback).await? {
+        match request(handle, args, repeat, &mut overtime).await? {
             Outcome::Timeout if wait_end < deadline && handle.now() < deadline => {}
             Outcome::Interrupted { owner, domain } => {
-                let limit = if args.wait == 0 { setback.limit(handle) } else { overtime.limit(handle, deadline) };
+                let limit = overtime.limit(handle, args);
                 if let Err(outcome) = confirm_cancel(handle, args, owner, domain, limit).await {
                     return Ok(outcome);
                 }

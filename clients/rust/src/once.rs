@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::acquire::{AcquireArgs, Setback, finish, into_grant, request};
+use crate::acquire::{AcquireArgs, Overtime, finish, into_grant, request};
 use crate::arguments;
 use crate::clock::{MILLISECOND, Nanos, SECOND, nanos, timeout};
 use crate::core::requests::{Claim, Outcome, Retry};
@@ -173,7 +173,7 @@ impl Tries<'_> {
         let since = self.handle.now();
         let claim = Claim { since, deadline: since, resumable: true, insists: true, ..key.into() };
         let args = AcquireArgs { claim, wait: 0, lease, budget: 0 };
-        let outcome = request(self.handle, &args, false, &mut Setback::default()).await;
+        let outcome = request(self.handle, &args, false, &mut Overtime::default()).await;
         let cleanup = match outcome.clone() {
             Ok(Outcome::Interrupted { owner, domain }) => {
                 Some(Retry::cancel(owner, key.into(), domain, self.deadline, 0))

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::task::{Context, Poll};
 
+use super::call_limit::CallLimit;
 use super::effects::{Deferred, Effects};
 use super::env::Env;
 use super::requests::{Acquire, Outcome, State};
@@ -49,7 +50,7 @@ impl Acquires {
     }
 
     /// Adds a request, and routes or refuses it. Returns `None` if too many are unsent.
-    pub(super) fn submit(&mut self, env: &mut Env, request: Acquire) -> Option<RequestId> {
+    pub(super) fn submit(&mut self, env: &mut Env, mut request: Acquire) -> Option<RequestId> {
         if self.unsent >= UNSENT_MAX {
             return None;
         }
@@ -58,6 +59,7 @@ impl Acquires {
         let leader = env.pool.leader_session().and_then(|id| env.pool.sessions.get(&id));
         let refuse = !request.leader_only
             && leader.is_some_and(|one| one.window.is_saturated_for(wait) && one.is_serving(env.now));
+        env.effects.wake_by(request.claim.ends_by.due(env.now));
         self.requests.insert(self.next_id, request);
         self.unsent += 1;
         if refuse {
@@ -179,7 +181,7 @@ impl Acquires {
         if request.leader_only || session.in_doubt || !session.window.is_blocked() {
             return self.write(env, session_id, id, out);
         }
-        request.held_back = true;
+        (request.held_back, request.claim.ends_by) = (true, CallLimit::default());
         env.effects.wake_by(deadline(request));
         session.window.hold_back(id, env.now);
         if !session.stalled {
@@ -213,6 +215,11 @@ impl Acquires {
                 session.write_acquire(out, id, request, owner, wait, env.now);
                 request.state = State::Sent(session_id, owner);
                 self.unsent -= 1;
+                // `once` has a deadline of its own, and must learn the fate of each try.
+                if !request.claim.insists {
+                    request.claim.ends_by.start(request.claim.deadline, env.now);
+                    env.effects.wake_by(request.claim.ends_by.due(env.now));
+                }
             }
             Err(error) => {
                 // Put the request back, so that closing the session reroutes it.
@@ -246,8 +253,23 @@ impl Acquires {
         env.effects.schedule_scan(next, now);
     }
 
+    /// Returns the unanswered requests whose calls have reached their limits, and plans the next look.
+    pub(super) fn at_limit(&mut self, env: &mut Env) -> Vec<RequestId> {
+        let mut reached = Vec::new();
+        let mut next = Vec::with_capacity(self.requests.len());
+        for (id, request) in self.requests.iter_mut().filter(|(_, one)| !matches!(one.state, State::Answered(_))) {
+            match request.claim.ends_by.due_after_drain(env.now) {
+                due if due <= env.now => reached.push(*id),
+                due => next.push(due),
+            }
+        }
+        env.effects.schedule_scan(next.into_iter(), env.now);
+        reached.sort_unstable();
+        reached
+    }
+
     /// Fails an unsent request as an outage.
-    fn give_up(&mut self, env: &mut Env, id: RequestId) {
+    pub(super) fn give_up(&mut self, env: &mut Env, id: RequestId) {
         let outcome = if self.requests[&id].wait_end == 0 { Outcome::NoSession } else { Outcome::WaitExpired };
         self.complete(env.effects, id, outcome);
     }

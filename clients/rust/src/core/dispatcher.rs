@@ -186,6 +186,20 @@ impl Dispatcher {
         }
     }
 
+    /// Fails the calls that have reached their limits, and cancels their sent requests.
+    pub(super) fn end_calls_at_limit(&mut self, env: &mut Env) {
+        for id in self.acquires.at_limit(env) {
+            let request = &self.acquires.requests[&id];
+            let State::Sent(session, owner) = request.state else {
+                self.acquires.give_up(env, id);
+                continue;
+            };
+            let outcome = if request.wait_end == 0 { Outcome::Lost } else { Outcome::WaitExpired };
+            self.cancel_sent(env, session, owner, request.claim.key.clone());
+            self.acquires.complete(env.effects, id, outcome);
+        }
+    }
+
     /// Keeps dropped requests from accumulating in a blocked write queue.
     fn compact_queue(&self, env: &mut Env, id: SessionId) {
         let Some(session) = env.pool.sessions.get_mut(&id) else { return };

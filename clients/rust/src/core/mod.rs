@@ -4,6 +4,7 @@
 //! the pool to the dispatcher and owns the broker's lifecycle. `crate::shared` keeps it behind one mutex.
 
 mod acquires;
+pub(crate) mod call_limit;
 mod checks;
 mod dispatcher;
 mod domain;
@@ -36,6 +37,7 @@ use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 
 pub(crate) use self::acquires::UNSENT_MAX;
+use self::call_limit::CallLimit;
 use self::dispatcher::Dispatcher;
 use self::effects::Effects;
 pub(crate) use self::effects::{Deferred, Task};
@@ -191,6 +193,11 @@ impl Core {
 
     pub(crate) fn poll_acquire(&mut self, id: RequestId, context: &mut Context<'_>) -> Poll<Outcome> {
         self.dispatcher.acquires.poll(&mut self.effects, id, context)
+    }
+
+    /// The limit of a request's call, which a repeat inherits.
+    pub(crate) fn call_limit(&self, id: RequestId) -> CallLimit {
+        self.dispatcher.acquires.requests.get(&id).map(|request| request.claim.ends_by).unwrap_or_default()
     }
 
     /// Cleans up after a dropped acquire future.
@@ -372,6 +379,7 @@ impl Core {
             self.step(now, |dispatcher, env| {
                 env.effects.wake_by(env.pool.seek_leader(now));
                 dispatcher.acquires.expire(env);
+                dispatcher.end_calls_at_limit(env);
                 dispatcher.retries.expire(env);
             });
         }

@@ -5,6 +5,7 @@ use std::task::Waker;
 
 use tokio::sync::oneshot;
 
+use super::call_limit::CallLimit;
 use super::lease::LeaseState;
 use super::types::{CloseReason, DomainName, Key, Response, SessionId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
@@ -45,6 +46,7 @@ pub(crate) struct Claim {
     pub(crate) since: Nanos,
     /// When the call's wait ends. A leader check then ends a request that is still open.
     pub(crate) deadline: Nanos,
+    pub(crate) ends_by: CallLimit,
     /// The caller repeats a lost request after confirming its cancel.
     pub(crate) resumable: bool,
     /// The caller does so for a try-acquire too, which otherwise repeats only in a handover.
@@ -80,6 +82,7 @@ impl From<&str> for Claim {
             note: String::new(),
             since: 0,
             deadline: NEVER,
+            ends_by: CallLimit::default(),
             resumable: false,
             insists: false,
         }
