@@ -267,6 +267,22 @@ class EngineTest {
   }
 
   @Test
+  void aLossBlamesNoOptionIfTheCallersExtensionWentUnanswered() {
+    for (boolean extended : List.of(false, true)) {
+      World world = new World(1);
+      Acquire call =
+          world.acquire(LockRequest.of("k").withLease(Duration.ofSeconds(1)).withAutoExtend(false));
+      world.run(100);
+      if (extended) {
+        call.result.join().extend(1);
+      }
+      world.pause(1500);
+      assertTrue(call.result.join().lost.getNow(false));
+      assertEquals(!extended, world.logs.toString().contains("withAutoExtend"));
+    }
+  }
+
+  @Test
   void aJumpOfTheWallClockLosesOnlyTheLeaseThatTheLeaderNoLongerHas() {
     World world = new World(1);
     world.engine.readWallClock(1_000_000);
