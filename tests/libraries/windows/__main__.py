@@ -25,7 +25,7 @@ def download_python():
     if (CACHE / "complete").exists():
         return
     shutil.rmtree(CACHE, ignore_errors=True)
-    options = ("--yes", "--quiet", "--platform", "win-64", "--channel", "conda-forge", "--override-channels")
+    options = ("--yes", "--platform", "win-64", "--channel", "conda-forge", "--override-channels")
     run("micromamba", "create", *options, "--prefix", CACHE, f"python={PYTHON}")
     # Wine ignores case, so `lib` would hide `Lib`.
     shutil.rmtree(CACHE / "lib", ignore_errors=True)
