@@ -65,9 +65,11 @@ def _rust(program, folder):
     cargo = "cargo build --locked --all-features --example conformance_driver --message-format json"
     options = []
     for message in map(json.loads, _run(_library("rust"), *cargo.split()).splitlines()):
-        if message["reason"] == "compiler-artifact" and message["target"]["name"] in ("ticketing", "tokio"):
-            file = Path(message["filenames"][0])
-            options += ["--extern", f"{message['target']['name']}={file}", "-L", file.parent]
+        # Each library has a folder of its own, and may keep its metadata in a second file.
+        for file in map(Path, message.get("filenames", ())):
+            options += ["-L", f"dependency={file.parent}"]
+            if (name := message["target"]["name"]) in ("ticketing", "tokio"):
+                options += ["--extern", f"{name}={file}"]
     _run(folder, "rustc", "--edition=2024", "-Cstrip=debuginfo", *options, program, "-o", "shop")
     return [folder / "shop"]
 

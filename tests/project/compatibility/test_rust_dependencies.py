@@ -1,5 +1,9 @@
-"""Cargo builds one copy of each compatible version, so a higher bound breaks a program that pins a lower one."""
+"""Cargo builds one copy of each compatible version, so a higher bound breaks a program that pins a lower one.
 
+An incompatible version gets a copy of its own. That breaks a program only if it shares the dependency's types with us.
+"""
+
+import re
 import subprocess
 import tomllib
 
@@ -9,6 +13,7 @@ from tests.support.releases import LAST_RELEASE
 from tests.support.source_tree import PROJECT
 
 MANIFEST = "clients/rust/Cargo.toml"
+SHARED_WITH_PROGRAMS = ("log", "opentelemetry", "tokio")
 
 
 def bounds(tree):
@@ -18,6 +23,11 @@ def bounds(tree):
     }
 
 
+def series(bound):
+    """The part of a version that compatible ones share: 1 for 1.41, and 0.3 for 0.3.4."""
+    return re.match(r"(0\.)*\d+", bound)[0]
+
+
 def test_the_crate_keeps_the_released_bounds():
     try:
         released = bounds(checkout(LAST_RELEASE, "clients/rust"))
@@ -25,4 +35,5 @@ def test_the_crate_keeps_the_released_bounds():
         missing("this test needs git and the project's history")
     current = bounds(PROJECT)
     for name in released.keys() & current.keys():
-        assert current[name] == released[name], name
+        if name in SHARED_WITH_PROGRAMS or series(current[name]) == series(released[name]):
+            assert current[name] == released[name], name
