@@ -114,7 +114,10 @@ def on_post_page(html: str, page: Page, **_: object) -> str:
     if 'class="mermaid"' not in html:
         return html
     # The theme fetches Mermaid from an outside host unless the page has already loaded it.
-    return html.replace("</head>", f'<script src="{get_relative_url(MERMAID, page.url)}"></script></head>', 1)
+    script = f'<script src="{get_relative_url(MERMAID, page.url)}"></script>'
+    # Mermaid ignores the theme's colours, so its dark lines would vanish in dark mode.
+    style = "<style>.mermaid { background: white; padding: 0.5rem }</style>"
+    return html.replace("</head>", f"{script}{style}</head>", 1)
 
 
 def _site_path(file: Path) -> str:
