@@ -85,12 +85,12 @@ final class Clients {
   private static Caller redisson(List<String> addresses, JsonObject settings)
       throws IOException, GeneralSecurityException {
     Config config = new Config().setLockWatchdogTimeout(settings.getLong("lease_ms"));
+    config.setSslTrustManagerFactory(trusting(Path.of(settings.getString("ca_file"))));
     config
         .useSingleServer()
         .setAddress("rediss://" + addresses.get(0))
         .setTimeout(START_MS)
-        .setConnectTimeout(START_MS)
-        .setSslTrustManagerFactory(trusting(Path.of(settings.getString("ca_file"))));
+        .setConnectTimeout(START_MS);
     RedissonClient redisson = Redisson.create(config);
     return key -> Caller.Mutex.of(redisson.getLock(key));
   }
