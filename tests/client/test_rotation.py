@@ -47,6 +47,20 @@ async def test_ca_file_is_read_again_after_each_change(new_server, tmp_path, mon
     assert caplog.text.count("keeping the previous connection settings") == 1
 
 
+async def test_another_clusters_files_do_not_replace_the_ca(new_server, tmp_path, caplog):
+    pem = certificate(tmp_path)
+    server, stranger = await new_server(tls=server_context(pem)), await new_server()
+    FakeLockTable(server)
+    async with TicketBroker.from_config(configure(tmp_path, server, tls=pem.name)) as broker:
+        await locks(broker)
+        await soon(lambda: len(server.sessions) >= 2)
+        configure(tmp_path, stranger, tls=certificate(tmp_path).name)
+        for session in list(server.sessions):
+            session.end()
+        await locks(broker)
+    assert "none of these is a known address" in caplog.text
+
+
 async def test_waiting_lock_survives_two_token_rotations(new_server, tmp_path):
     server = await new_server(tokens=("first",))
     table = FakeLockTable(server)
