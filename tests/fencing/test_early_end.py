@@ -18,7 +18,7 @@ def told(error):
     return " ".join([str(error), *getattr(error, "__notes__", ())])
 
 
-@on(*(each for each in TILLS if "pipeline" not in each[1]))
+@on(*TILLS)
 def test_the_error_agrees_with_the_database(till, broker):
     async def scenario():
         for sql, words in ("COMMIT", STORED), ("ROLLBACK", NOT_STORED):
@@ -38,7 +38,7 @@ def test_the_error_agrees_with_the_database(till, broker):
     till.run(scenario)
 
 
-@on(*(each for each in TILLS if "pipeline" not in each[1]))
+@on(*TILLS)
 def test_only_a_failure_after_a_commit_gets_a_note(till, broker):
     async def scenario():
         for commits in (False, True):

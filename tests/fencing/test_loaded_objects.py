@@ -23,6 +23,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import (
     Session,
+    contains_eager,
     declarative_base,
     deferred,
     joinedload,
@@ -230,6 +231,45 @@ def test_no_collection_or_json_value_stays_outdated(db):
     last_holder(db, "UPDATE seat SET buyer_id = 1", """UPDATE orders SET details = '{"sold": true}'""")
     with block(db):
         assert (len(buyer.seats), order.details) == (2, {"sold": True})
+
+
+FIRST_SEAT = Buyer.seats.and_(Seat.id == 1)
+
+
+@only("sqlite")
+@pytest.mark.parametrize(
+    "query",
+    [
+        select(Buyer).join(FIRST_SEAT).options(contains_eager(Buyer.seats)),
+        select(Buyer).options(selectinload(FIRST_SEAT)),
+    ],
+    ids=["contains_eager", "and"],
+)
+def test_a_collection_that_would_lose_its_filter_is_refused_until_it_is_expired(db, query):
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    buyer = db.scalars(query).unique().one()
+    db.commit()
+    with pytest.raises(ValueError, match=r"cannot reread Buyer\.seats"), block(db):
+        pytest.fail("the body ran")
+    assert len(buyer.seats) == 1
+    db.expire(buyer, ["seats"])
+    with block(db):
+        assert "seats" in inspect(buyer).unloaded
+
+
+@only("sqlite")
+@pytest.mark.parametrize(
+    ("options", "seats"),
+    [([], 2), ([joinedload(Buyer.seats)], 2), ([joinedload(FIRST_SEAT)], 1)],
+    ids=["lazy", "joined", "joined with a filter"],
+)
+def test_any_other_collection_is_reread_as_it_was_loaded(db, options, seats):
+    last_holder(db, "UPDATE seat SET buyer_id = 1 WHERE id = 1")
+    buyer = db.scalars(select(Buyer).options(*options)).unique().one()
+    assert len(buyer.seats) == 1
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    with block(db):
+        assert len(buyer.seats) == seats
 
 
 @pytest.mark.parametrize("change", ["UPDATE price SET cents = 20, version = 2", "DELETE FROM price"])

@@ -28,18 +28,16 @@ async def advance_mark_async(
         idle_timeout: As for `advance_mark`.
 
     """
-    await adapt_async(connection, Options(table=table)).fence(
-        Marks([key], token, table, idle_timeout, shared=False)
-    )
+    marks = Marks([key], token, table, idle_timeout, shared=False)
+    await adapt_async(connection, Options(table=table)).fence(marks)
 
 
 async def check_mark_async(
     connection: Any, key: str, token: int, *, table: str = TABLE, idle_timeout: float | None = None
 ) -> None:
     """Like `check_mark`, for any connection that `advance_mark_async` accepts."""
-    await adapt_async(connection, Options(table=table)).fence(
-        Marks([key], token, table, idle_timeout, shared=True)
-    )
+    marks = Marks([key], token, table, idle_timeout, shared=True)
+    await adapt_async(connection, Options(table=table)).fence(marks)
 
 
 async def advance_marks_async(

@@ -49,9 +49,8 @@ class Loan:
     async def take_async(self, connect: Callable[[], Any]) -> Any:
         """Open an asyncio connection."""
         self._stack = AsyncExitStack()
-        return await self._stack.enter_async_context(
-            _manager(connect(), "__aenter__", "async with", "pool.acquire")
-        )
+        manager = _manager(connect(), "__aenter__", "async with", "pool.acquire")
+        return await self._stack.enter_async_context(manager)
 
     def give_back(self, *, failed: bool) -> None:
         """Close a blocking connection, or return it to its pool. With `failed`, pass on the current exception."""

@@ -7,7 +7,9 @@ A `state` is SQLAlchemy's `InstanceState` of an object, and `state.dict` holds i
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from copy import deepcopy
+from itertools import batched
 from typing import Any
 
 from ticketing.fencing.marks import POSTGRESQL
@@ -17,14 +19,36 @@ _BATCH = 500
 _SEARCH_PATH = "SHOW search_path"
 
 
-def refuse_old_values(session: Any) -> None:
-    """Raise `ValueError` if the session holds a loaded value."""
-    if models := sorted({state.class_.__name__ for state in _loaded(session)}):
+def refuse_old_values(session: Any, *, reread: bool) -> None:
+    """Raise `ValueError` if the session holds a loaded value, or with `reread` one that cannot be loaded again."""
+    loaded = _loaded(session)
+    if loaded and not reread:
+        models = sorted({state.class_.__name__ for state in loaded})
         raise ValueError(
             f"cannot begin a fenced transaction: the session holds values of {', '.join(models)} from before the"
             " lock, which may be outdated; let the block open a new session with connect=, or pass reread=True for"
             " the current values, or reread=False to keep the old ones"
         )
+    for state, names in loaded.items():
+        for each in state.mapper.relationships:
+            if each.uselist and each.key in names and _would_lose_filter(state, each):
+                raise ValueError(
+                    f"cannot reread {each}: it may be filtered by contains_eager or and_(), which SQLAlchemy"
+                    f" would not repeat; call session.expire(object, [{each.key!r}]) before the block and query the"
+                    " rows inside it, or pass reread=False"
+                )
+
+
+def _would_lose_filter(state: Any, collection: Any) -> bool:
+    from sqlalchemy import inspect
+
+    for option in [each for load in state.load_options for each in getattr(load, "context", ())]:
+        if collection in option.path.path[-2:]:
+            return bool(getattr(option, "_extra_criteria", ())) and option.strategy != (("lazy", "joined"),)
+    # `contains_eager` leaves no option. It shows only in members that came from their owner's own query.
+    members = map(inspect, state.attrs[collection.key].history.unchanged)
+    paths = [each.load_path.path[-2:] for each in members if each.runid == state.runid]
+    return collection.lazy not in ("joined", False) and any(collection in path for path in paths)
 
 
 class Reread:
@@ -52,10 +76,8 @@ class Reread:
                     classes[state.mapper].append(state.identity)
                     session.expire(state.obj(), list(values))
             for mapper, identities in classes.items():
-                for first in range(0, len(identities), _BATCH):
-                    session.execute(
-                        _select(mapper, mapper, identities[first : first + _BATCH])
-                    ).unique().all()
+                for batch in batched(identities, _BATCH, strict=False):
+                    session.execute(_select(mapper, mapper, batch)).unique().all()
             for state, values in old.items():
                 _refresh(session, state, values.keys() - state.dict.keys())
         changed = False
@@ -63,9 +85,7 @@ class Reread:
             if versions[state] not in (None, _version(state)):
                 raise _conflict(state)
             for name, value in values.items():
-                changed |= (
-                    value == state.dict.get(name)
-                ) is not True  # An array's comparison returns an array.
+                changed |= (value == state.dict.get(name)) is not True  # Arrays compare to an array.
                 if name in state.mapper.column_attrs and isinstance(value, dict | list):
                     self._replaced.append((state, name, value, deepcopy(state.dict.get(name))))
         if changed and self._connection.dialect.name == POSTGRESQL:
@@ -90,7 +110,7 @@ class Reread:
             )
 
 
-def _select(what: Any, mapper: Any, identities: list[Any]) -> Any:
+def _select(what: Any, mapper: Any, identities: Sequence[Any]) -> Any:
     from sqlalchemy import select, tuple_
 
     return select(what).where(tuple_(*mapper.primary_key).in_(identities))
@@ -119,9 +139,7 @@ def _refresh(session: Any, state: Any, missing: set[str]) -> None:
     except InvalidRequestError:
         if state.modified:
             raise _conflict(state) from None
-        session.expire(
-            state.obj(), [each.key for each in state.mapper.relationships]
-        )  # Stops the next call's cascade.
+        session.expire(state.obj(), state.mapper.relationships.keys())  # Stops the next call's cascade.
         session.expire(state.obj())
         # For an expired object without a row, `get` takes the object out of the session.
         if session.get(state.mapper, state.identity, identity_token=state.identity_token) is not None:

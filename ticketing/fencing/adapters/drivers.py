@@ -47,9 +47,8 @@ def libpq_status(connection: Any) -> int:
 
 def has_libpq(connection: Any) -> bool:
     """Whether this is a connection of psycopg or psycopg2."""
-    return is_a(connection, "psycopg", "BaseConnection") or is_a(
-        connection, "psycopg2.extensions", "connection"
-    )
+    is_psycopg2 = is_a(connection, "psycopg2.extensions", "connection")
+    return is_psycopg2 or is_a(connection, "psycopg", "BaseConnection")
 
 
 def psycopg2_has_begun(connection: Any) -> bool:
@@ -160,10 +159,7 @@ def _cancel(connection: Any) -> None:
 
     libpq, deadline = connection.pgconn, time.monotonic() + _CANCEL_S
     with suppress(Error):
-        if hasattr(connection, "cancel_safe"):
-            connection.cancel_safe(timeout=_CANCEL_S)
-        else:
-            connection.cancel()
+        connection.cancel_safe(timeout=_CANCEL_S)
         if libpq.pipeline_status:
             return  # The pipeline reads its own results.
         while time.monotonic() < deadline:
