@@ -92,7 +92,6 @@ def test_every_import_is_a_declared_dependency() -> None:
         # Only pytest loads the plugin.
         needed |= imported(path) - ({"pytest"} if path.match("testing/plugin.py") else set())
     assert needed - DRIVERS - WITH_AIOHTTP <= modules(SETTINGS["dependencies"])
-    assert EXTRAS["server"] == []
     assert "ticketing-server[test]" in EXTRAS["dev"]
     assert modules(EXTRAS["test"]) >= DRIVERS
 

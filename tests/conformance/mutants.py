@@ -51,6 +51,13 @@ MUTANTS = (
         "RESPONSE_NS = 40 *",
     ),
     Mutant(
+        "each-step-has-its-own-time",
+        "a_try_that_is_sent_back_late_ends_within_the_bound",
+        "client/net/timeouts.py",
+        "LATE_NS = 5 *",
+        "LATE_NS = 40 *",
+    ),
+    Mutant(
         "superseded-leader-timeout-too-long",
         "an_acquire_unanswered_two_seconds_after_another_leader_is_indeterminate",
         "client/net/timeouts.py",

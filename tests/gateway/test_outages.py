@@ -17,6 +17,8 @@ async def test_only_a_leader_with_a_majority_refuses_a_request(start, wait, has_
             request.not_held()
         elif has_majority if request.opcode == frames.INSPECT else not wait:
             request.busy()
+        elif has_majority:
+            request.timeout()
 
     server = Server()
     server.scripts_inspections, server.answer = True, answer

@@ -141,20 +141,19 @@ def test_command_reads_its_files_again_when_it_reconnects(isolated, tmp_path, so
     old.server.tokens, new.server.tokens = ("first",), ("first" if source == "a pipe" else "second",)
     config, secret = tmp_path / "client.toml", tmp_path / "token"
 
-    def write(server, token):
-        config.write_text(
-            f'addrs = ["{server.address}"]\ntoken = "{token if source == config.name else "?"}"\n'
-        )
+    def write(servers, token):
+        addresses = [each.address for each in servers]
+        config.write_text(f'addrs = {addresses}\ntoken = "{token if source == config.name else "?"}"\n')
         secret.write_text(token)
 
     async def reconnect():
         async with open_broker(access) as broker:
             assert await broker.wait_ready(10)
-            write(new, "second")
+            write([old, new], "second")  # A file without a known address would be another cluster's.
             await asyncio.to_thread(old.stop)
             await asyncio.to_thread(new.wait_until, lambda: new.server.open_sessions)
 
-    write(old, "first")
+    write([old], "first")
     reader, writer = os.pipe()
     os.write(writer, b"first")
     os.close(writer)
