@@ -38,7 +38,10 @@ def _as_untracked_struct(cls: type) -> type:
 
     if issubclass(cls, msgspec.Struct):  # Its base class has been rebuilt.
         return cls
-    arguments = inspect.signature(cls).parameters
+    arguments = [
+        (each.name, Any) if each.default is each.empty else (each.name, Any, each.default)
+        for each in inspect.signature(cls).parameters.values()
+    ]
     set_later = [(name, Any, None) for name in inspect.get_annotations(cls)]
     replaced = ("__init__", "__annotations__", "__dict__", "__weakref__")
     body = {name: value for name, value in vars(cls).items() if name not in replaced}

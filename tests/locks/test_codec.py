@@ -23,6 +23,7 @@ CHANGES = st.builds(
     wall_ms=TOKENS,
     name=TEXTS,
     by=TEXTS,
+    waited_ms=st.integers(-1, 1 << 40),
     renewal=st.integers(-1, 1 << 40),
 )
 COMMANDS = st.one_of(
@@ -55,7 +56,15 @@ def test_size_of_is_an_upper_bound(commands: list[LockCommand], times: int) -> N
     "command",
     [
         ChangeOwner(
-            b"k" * 128, (1 << 62) - 1, (1 << 64) - 1, 250, (1 << 62) - 1, "\U0001f3ab" * 16, (1 << 62) - 1
+            b"k" * 128,
+            (1 << 62) - 1,
+            (1 << 64) - 1,
+            250,
+            (1 << 62) - 1,
+            "\U0001f3ab" * 16,
+            (1 << 62) - 1,
+            "",
+            1 << 40,
         ),
         Extend(b"k" * 128, (1 << 62) - 1, 250),
         Cancel(((1 << 64) - 1,) * 1_000),
@@ -73,7 +82,7 @@ def test_size_of_holds_for_the_largest_values(command: LockCommand) -> None:
 
 
 def test_size_of_is_tight_for_typical_commands() -> None:
-    assert size_of(CHANGE) <= len(msgspec.msgpack.encode(CHANGE)) + 32
+    assert size_of(CHANGE) <= len(msgspec.msgpack.encode(CHANGE)) + 40
 
 
 def test_an_entry_begins_with_its_format() -> None:
@@ -113,7 +122,7 @@ def test_an_entry_of_unknown_kind_or_format_is_refused(data: bytes) -> None:
 def test_format_1_is_pinned() -> None:
     # Nodes of different versions share a log, so changing these bytes needs a new format number.
     commands: list[LockCommand] = [
-        ChangeOwner(b"k", 7, 1 << 63, 60, 1_000, "me", 2, "another client"),
+        ChangeOwner(b"k", 7, 1 << 63, 60, 1_000, "me", 2, "another client", 5_000),
         Extend(b"k", 7, 9),
         Cancel((1 << 63,)),
         Revoke("id", ChangeOwner(b"k", 7), "who", "why"),

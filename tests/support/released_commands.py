@@ -3,7 +3,7 @@
 import msgspec
 
 from ticketing.locks import codec
-from ticketing.locks.commands import Cancel, Extend, Grant, GrantAnyLimit, LockCommand
+from ticketing.locks.commands import Cancel, Extend, LockCommand
 
 
 class ChangeOwner(msgspec.Struct, array_like=True, tag=1):
@@ -21,6 +21,19 @@ class Revoke(msgspec.Struct, array_like=True, tag=4):
     change: ChangeOwner
     who: str
     why: str
+
+
+class Grant(msgspec.Struct, array_like=True, tag=5):
+    keys: tuple[bytes, ...]
+    limit: int
+    owner: int
+    lease: int
+    wall_ms: int
+    name: str
+
+
+class GrantAnyLimit(Grant, array_like=True, tag=6):
+    pass
 
 
 _decoder = msgspec.msgpack.Decoder(list[ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit])

@@ -18,7 +18,7 @@ _decoder = msgspec.msgpack.Decoder(list[LockCommand])
 
 # Encoded sizes without keys, texts and owners: array header and tag 2, `bin8` header 2, integer at most 9, lease 3,
 # text header 5. A label's header takes at most 3, which leaves room for an empty `by`.
-CHANGE_FIXED: Final = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9
+CHANGE_FIXED: Final = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9 + 9
 _EXTEND_FIXED = 2 + 2 + 9 + 3
 _CANCEL_FIXED = 2 + 5
 _REVOKE_FIXED = 2 + 5 + 5 + 5 + CHANGE_FIXED

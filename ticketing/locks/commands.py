@@ -14,6 +14,8 @@ FORMAT = 1
 """The encoding version. A node must read its own version and the previous one."""
 
 ANY_RENEWAL: Final = -1
+UNKNOWN_WAIT: Final = -1
+"""The `waited_ms` of a grant that a leader of 1.10 made, or that came in a snapshot."""
 
 
 class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -35,6 +37,8 @@ class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
     renewal: int = ANY_RENEWAL
     by: str = ""
     """The `holder_label` of a client that releases another's grant, for the history."""
+    waited_ms: int = UNKNOWN_WAIT
+    """How long the new holder's call waited, for the history. A node of 1.10 skips this field."""
 
 
 class Extend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -69,6 +73,7 @@ class Grant(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     lease: int
     wall_ms: int
     name: str
+    waited_ms: int = UNKNOWN_WAIT
 
 
 class GrantAnyLimit(Grant, frozen=True, array_like=True, tag=6, gc=False):

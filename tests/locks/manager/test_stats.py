@@ -25,8 +25,7 @@ def test_histogram_counts_are_cumulative(values: list[int]) -> None:
 
 def test_bucket_range() -> None:
     assert BOUNDS_S[0] == 0.000125
-    assert BOUNDS_S[-1] > 255 / 2
-    assert BOUNDS_S[-1] * 2 > 255
+    assert BOUNDS_S[-1] > 12 * 3600
 
 
 def counted(durations: Durations) -> tuple[int, int]:

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import ticketing
+from ticketing.locks.commands import UNKNOWN_WAIT
 from ticketing.locks.table.record import Ended, GroupRecord, LockRecord
 
 FIELDS = (b"seat", 7, 0, 1 << 63, "shop", 30, 1_000, -5)
@@ -46,4 +47,7 @@ def test_an_acyclic_class_only_stores_its_arguments():
         steps = [ast.unparse(step) for step in init.body]
         without_docstrings = [step for step in steps if not step.startswith(("'", '"'))]
         assert without_docstrings == [f"self.{each.arg} = {each.arg}" for each in init.args.args[1:]]
-        assert not init.args.defaults
+
+
+def test_an_argument_keeps_its_default():
+    assert (LockRecord(*FIELDS).waited_ms, GroupRecord(*FIELDS, 7).waited_ms) == (UNKNOWN_WAIT, 7)

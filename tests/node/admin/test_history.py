@@ -356,3 +356,47 @@ def test_totals_stay_bounded_and_keep_the_busiest_key():
         totals.add([b"%d" % number, b"%d" % (number % 7 * 3)])
     assert len(totals.current) <= activity.HOT_KEYS_MAX
     assert {key for key, _ in totals.totals().most_common(7)} == {b"%d" % (3 * number) for number in range(7)}
+
+
+def entries_of(batches):
+    groups = (group for batch in batches for group in batch.columns())
+    return [recorder.Entry(*each) for group in groups for each in zip(*group, strict=True)]
+
+
+def want_permit(client, wait):
+    client.send(frames.encode_w(wait, 60, next(OWNERS), [b"staging"], 1, 1, 1, None))
+
+
+def test_every_node_records_waits_and_limits_and_the_leader_who_gave_up(cluster):
+    client = cluster.connect(cluster.leader)
+    first = cluster.request(client, frames.encode_w(0, 60, OWNER, [b"staging"], 1, 1, 1, None), b"P")[1]
+    asked_ms = now_ms(cluster)
+    want_permit(client, 1)
+    want_permit(client, 9)
+    cluster.world.run(3 * SECOND)
+    client.send(frames.encode_release(first, b"staging"))
+    cluster.world.run(SECOND)
+    for machine in cluster.machines:
+        batches = machine.up.history.take()
+        rows = {row.token: row for entry in entries_of(batches) for row in recorder.rows_of(entry)}
+        assert [(row.limit, round(row.waited_ms, -2)) for _, row in sorted(rows.items())] == [
+            (1, 0),
+            (1, 3_000),
+        ]
+        gave_up = [call for batch in batches for call in batch.gave_up]
+        assert [(call.keys, call.limit, call.cancelled, call.waited_ms, call.calls) for call in gave_up] == (
+            [(b"staging", 1, False, 1_000, 1)] if machine is cluster.leader else []
+        )
+        assert all(abs(call.ended_ms - asked_ms - 1_000) < 50 for call in gave_up)
+
+
+def test_calls_that_gave_up_take_no_room_from_the_grants_and_leave_no_gap(cluster, monkeypatch):
+    monkeypatch.setattr(recorder, "QUEUE_BYTES", 5 * recorder.GRANT_BYTES)
+    monkeypatch.setattr(recorder, "GAVE_UP_BYTES", 10 * recorder.GRANT_BYTES)
+    client = cluster.connect(cluster.leader)
+    for _ in range(50):
+        want_permit(client, 1)
+    cluster.world.run(2 * SECOND)
+    cycle(cluster, client, b"seat")
+    (batch,) = cluster.leader.up.history.take()
+    assert (len(batch.gave_up), len(batch.ends), batch.dropped_from_ms) == (10, 1, None)

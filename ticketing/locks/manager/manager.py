@@ -43,11 +43,11 @@ from ticketing.locks.manager.queues.active_keys import ActiveKeys
 from ticketing.locks.manager.queues.rush import Rush
 from ticketing.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.locks.manager.records import (
+    AGE_MAX_NS,
     CANCEL,
     EXTEND,
     FREEING,
     INSPECT,
-    LIMITED_WAIT_MAX_MS,
     RELEASE,
     RESEND,
     REVOKE,
@@ -201,6 +201,8 @@ class LockManager:
                 valid, waiter.wait_ms = options.wait_ms <= waiter.wait_ms, options.wait_ms or waiter.wait_ms
             if first_us < now_us and wait:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
+                waiter.began_ns = read_ns - min(age_ns, AGE_MAX_NS)
+                self._stats.give_ups.renew(first_us, key)
             if limit or len(keys) > 1:
                 other_limits = options is not None and options.other_limits
                 waiter.group = Group(tuple(keys), limit, other_limits)
@@ -258,6 +260,9 @@ class LockManager:
         waiter = self._waiters.by_owner.get(request.owner_id)
         if isinstance(waiter, Waiter) and self._is_only_queued(waiter, request):
             self._rush.gave_up(waiter, now_ns)
+            # Only here. A cancel on another session cleans up after a lost connection, and its call may go on.
+            if waiter.wait_ms:
+                self._stats.give_ups.add(waiter, key, now_ns, cancelled=True)
             self.keys.drop_if_idle(self._waiters.remove(waiter))
             self._replies.result(request, succeeded=True)
         else:
@@ -589,6 +594,7 @@ class LockManager:
             elif request.kind != INSPECT:
                 others.append(request)
         self._inspections.step_down()
+        self._stats.give_ups.forget_lapsed()
         for waiter, key, _, _ in self._postponed.acquires.values():
             self._replies.not_leading(waiter, key)
         states = chain(self.keys.states.values(), self._ends.followed.values(), self.groups.in_flight)
@@ -629,12 +635,11 @@ class LockManager:
         }
 
     def longest_wait_ns(self, now_ns: int, *, limited: bool = False) -> int:
-        """Return how long the oldest waiter has waited, or 0 if there is none.
+        """Return how long the oldest queued call has waited, or 0 if there is none.
 
-        `limited` skips those that asked for the longest possible wait, as the standbys of an election do.
+        `limited` skips the calls that may wait for more than 254 s, as the standbys of an election do.
         """
-        wait_max_ms = LIMITED_WAIT_MAX_MS if limited else WAIT_MAX * 1000
-        return now_ns - self._waiters.oldest_read_ns(now_ns, wait_max_ms)
+        return now_ns - self._waiters.oldest_began_ns(now_ns, limited=limited)
 
     def waiting_for(self, key: bytes) -> int:
         """Return the length of a key's queue."""

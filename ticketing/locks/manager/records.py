@@ -10,13 +10,16 @@ from ticketing.locks.commands import Revoke
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol.fields import WAIT_MAX
-from ticketing.units import MS, NEVER_NS
+from ticketing.units import MS, NEVER_NS, SECOND
 
 SERIAL_BITS: Final = 48
 """A rank is an arrival time followed by a serial number of this width."""
 
 LIMITED_WAIT_MAX_MS: Final = (WAIT_MAX - 1) * 1000
 """Any longer wait rounds up to the longest one that a request can carry."""
+
+AGE_MAX_NS: Final = 3_650 * 86_400 * SECOND
+"""Reports cut the age that a client claims, so that the start of its call is still a date."""
 
 EXCLUSIVE: Final = 0
 """The limit of a lock or key set."""
@@ -78,6 +81,7 @@ class Waiter:
 
     __slots__ = (
         "ahead",
+        "began_ns",
         "behind",
         "due_ahead",
         "due_behind",
@@ -115,6 +119,8 @@ class Waiter:
         """Identifies the owner across all client tokens. Replies and grants carry `owner`."""
         self.read_ns = read_ns
         """Elapsed time, sampled after the request's bytes were read."""
+        self.began_ns = read_ns
+        """When the call began, which is earlier if this request continues it. Only reports may use this."""
         self.first_us = 0
         """When the call began by the client's clock, or 0 without `W`. It identifies the call across its requests."""
         self.rank = 0
@@ -140,6 +146,15 @@ class Waiter:
     def has_limited_wait(self) -> bool:
         """Whether the caller queues, and gives up when this wait ends."""
         return self.wait_ms > 0 and not self.has_longest_wait
+
+    @property
+    def is_long_call(self) -> bool:
+        """Whether the whole call has no limited wait, even if this is its last and shorter request."""
+        return self.has_longest_wait or self.read_ns - self.began_ns + self.wait_ms * MS > WAIT_MAX * SECOND
+
+    def waited_ms(self, now_ns: int) -> int:
+        """Return how long the call has waited."""
+        return (now_ns - self.began_ns) // MS if now_ns > self.began_ns else 0
 
     @property
     def limit(self) -> int:

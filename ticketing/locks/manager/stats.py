@@ -6,6 +6,9 @@ from collections import deque
 from itertools import accumulate
 from typing import Final
 
+from ticketing.locks.counts import add_count
+from ticketing.locks.manager.give_ups import EndedCalls, GiveUps
+from ticketing.locks.manager.records import Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.units import SECOND
 
@@ -22,6 +25,7 @@ COUNTERS = (
     "taken_over",
     "resent",
     "timeout",
+    "lapsed",  # a request of 255 s timed out; its call is also a timeout if it does not ask again
     "not_free",
     "cancelled_waiting",
     "cancelled_owner",
@@ -50,8 +54,8 @@ COUNTERS = (
 SILENT_CLIENTS_MAX: Final = 32
 """Bounds the events of one poll, so that a lost rack does not flush the event log."""
 FIRST_BOUND_NS: Final = 125_000
-BUCKETS: Final = 22
-"""Each bucket's bound is twice the previous one. The last bucket has no bound."""
+BUCKETS: Final = 31
+"""Each bucket's bound is twice the previous one. The last bound is 18.6 hours, and the last bucket has none."""
 BOUNDS_S = tuple((FIRST_BOUND_NS << n) / SECOND for n in range(BUCKETS - 1))
 
 
@@ -99,6 +103,22 @@ class LockStats:
         self.silent_clients: deque[tuple[ManagerSession, bytes]] = deque(maxlen=SILENT_CLIENTS_MAX)
         """The sessions that no event has reported yet, each with the key that first skipped one of its waiters."""
         self.waits = Durations()
-        """Time from reading an acquire to proposing its grant."""
+        """Time from the start of a call to the proposal of its grant."""
         self.holds = Durations()
         """Time from a grant to the proposal that ends it, for any reason."""
+        self.give_ups = GiveUps()
+
+    def timed_out(self, waiter: Waiter, key: bytes) -> None:
+        """Count a call that has ended with a timeout, for its key and for the history."""
+        add_count(self.key_timeouts, key, 1)
+        if waiter.has_limited_wait:
+            add_count(self.key_failed_waits, key, 1)
+        if waiter.wait_ms:
+            self.give_ups.add(waiter, key, waiter.due_ns, cancelled=False)
+
+    def take_give_ups(self, now_ns: int) -> list[EndedCalls]:
+        """Count the lapsed calls that have not asked again, and return the new rows for the history."""
+        for waiter, key in self.give_ups.pop_unrenewed(now_ns):
+            self.counters["timeout"] += 1
+            self.timed_out(waiter, key)
+        return self.give_ups.take(now_ns)

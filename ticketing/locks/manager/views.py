@@ -22,13 +22,14 @@ BLOCKERS_MAX = 128
 
 
 class WaiterView(NamedTuple):
-    """A queued acquire. `since_ns` is its arrival and `due_ns` the end of its wait, in elapsed time."""
+    """A queued acquire. `since_ns` is its arrival, `due_ns` its end, and `began_ns` the start of its call."""
 
     owner: int
     name: str
     source: str
     since_ns: int
     due_ns: int
+    began_ns: int
     lease: int
     keys: tuple[bytes, ...]
     """All keys of a requested key set, otherwise empty."""
@@ -85,11 +86,12 @@ def queue_page(
                 source,
                 waiter.read_ns,
                 waiter.due_ns,
+                waiter.began_ns,
                 waiter.lease,
                 keys,
                 token_name,
                 waiter.limit,
-                waiter.entries[0].note,
+                waiter.note,
             )
         )
         waiter = waiter.behind

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ticketing.locks.commands import UNKNOWN_WAIT
 from ticketing.locks.token_names import NOTE_SEPARATOR, SEPARATOR
 from ticketing.native import mypyc_attr
 from ticketing.protocol.fields import SHARED
@@ -49,6 +50,7 @@ class LockRecord:
         lease: int,
         granted_wall_ms: int,
         stamp_ns: int,
+        waited_ms: int = UNKNOWN_WAIT,
     ) -> None:
         self.key = key
         self.token = token
@@ -63,6 +65,8 @@ class LockRecord:
         """The leader's Unix time in milliseconds, for display only."""
         self.stamp_ns = stamp_ns
         """The lease's start by this node's elapsed clock. It is never before the grant or extension, and is local."""
+        self.waited_ms = waited_ms
+        """How long the holder's call waited. Snapshots and checksums leave it out, because 1.10 shares them."""
 
     @property
     def keys(self) -> tuple[bytes, ...]:

@@ -86,6 +86,8 @@ class Activity:
             if leading:
                 self.grants.add(_keys_of(table.ended))
             self._file_ends(table.ended, now_ns)
+        if gave_up := self._stats.take_give_ups(now_ns):
+            self.recorder.add_give_ups(gave_up, table.next_token)
         for totals, sums in (
             (self.wait_ns, self._stats.key_wait_ns),
             (self.timeouts, self._stats.key_timeouts),

@@ -84,7 +84,7 @@ class Queries:
                 note=waiter.note or None,
                 token_name=waiter.token_name or None,
                 remote=waiter.source,
-                waited_ms=max(0, now_ns - waiter.since_ns) // MS,
+                waited_ms=max(0, now_ns - waiter.began_ns) // MS,
                 wait_left_ms=max(0, waiter.due_ns - now_ns) // MS,
                 lease_s=waiter.lease,
                 keys=_set_keys(waiter.keys),
@@ -130,7 +130,7 @@ class Queries:
         if leader is not None:
             waiting = leader.lock_manager.waiting_for(key)
             if waiting and (head := leader.lock_manager.queue_page(key, None, 1).queue):
-                longest_wait_ms = max(0, now_ns - head[0].since_ns) // MS
+                longest_wait_ms = max(0, now_ns - head[0].began_ns) // MS
         if held is None:  # The key has waiters: a set that waits elsewhere, or ones whose grant is pending.
             blocked_by = self._blocked_by(key)
             return models.Lock(

@@ -79,7 +79,7 @@ def test_limits_do_not_apply_to_releases() -> None:
     assert sorted(harness.take_replies(a)) == ["N9", f"R{token}", f"X{token}"]
 
 
-def test_a_keys_only_waiter_takes_less_than_500_bytes_and_a_held_key_nothing() -> None:
+def test_a_keys_only_waiter_takes_less_than_510_bytes_and_a_held_key_nothing() -> None:
     harness = Harness()
     a, b = clients("ab")
     keys = [b"key%d" % number for number in range(1_300)]
@@ -95,7 +95,7 @@ def test_a_keys_only_waiter_takes_less_than_500_bytes_and_a_held_key_nothing() -
         tracemalloc.stop()
     assert harness.lock_manager.waiting == len(keys)
     # mypyc adds a pointer to the waiter and another to its key's state.
-    assert allocated / len(keys) < 500 + 16 * is_compiled()
+    assert allocated / len(keys) < 510 + 16 * is_compiled()
 
 
 @pytest.mark.parametrize("keys", [b"k", b"j k"])

@@ -34,7 +34,7 @@ class FreeKeyAdmission:
         self._limits = limits
         self._replies = replies
 
-    def admit(self, waiter: Waiter, state: ActiveKey, age_ns: int) -> None:
+    def admit(self, waiter: Waiter, state: ActiveKey, now_ns: int, age_ns: int) -> None:
         """Handle the only request for a key that was just activated."""
         keys, gate_open = self._keys, self._scheduler.gate_open
         if not gate_open and not waiter.wait_ms:
@@ -42,7 +42,7 @@ class FreeKeyAdmission:
         else:
             # Hot path: with one request on a free key, `settle` would have no other choice.
             behind_others = self._proposals.congested and keys.deferred_grants
-            if gate_open and not behind_others and self._commands.propose_grant(state, waiter):
+            if gate_open and not behind_others and self._commands.propose_grant(state, waiter, now_ns):
                 return
             self._limits.queue(waiter, state, age_ns)
             keys.defer(state, keys.deferred_grants)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ticketing.locks.counts import add_count
-from ticketing.locks.manager.records import CANCEL, EXTEND, LIMITED_WAIT_MAX_MS, RELEASE, Request, Waiter
+from ticketing.locks.manager.records import CANCEL, EXTEND, RELEASE, Request, Waiter
 from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import LockRecord
@@ -64,9 +64,11 @@ class Replies:
         """Reply `T`."""
         if reason in ("timeout", "not_free"):
             add_count(self._stats.key_wait_ns, key, waiter.wait_ms * MS)
-            add_count(self._stats.key_timeouts, key, 1)
-            if 0 < waiter.wait_ms <= LIMITED_WAIT_MAX_MS:
-                add_count(self._stats.key_failed_waits, key, 1)
+            if waiter.op == frames.W and waiter.has_longest_wait:
+                reason = "lapsed"
+                self._stats.give_ups.lapse(waiter, key)
+            else:
+                self._stats.timed_out(waiter, key)
         self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
 
     def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:

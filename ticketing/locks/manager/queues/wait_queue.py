@@ -49,6 +49,8 @@ class WaitQueues:
         self.nested = NestedIndex()
         self.skipped = SkippedWaiters(self.lists, self.unblocked)
         self._sessions: dict[ManagerSession, dict[Waiter, None]] = {}
+        self._continued: dict[Waiter, None] = {}
+        """The requests whose call began before they arrived. Only these can be older than their arrival order says."""
 
     # --- adding and removing
 
@@ -89,6 +91,8 @@ class WaitQueues:
             others[waiter] = None
         if waiter.holds:
             self.nested.add(state, waiter, waiter.holds)
+        if waiter.began_ns != waiter.read_ns:
+            self._continued[waiter] = None
         self.count += 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, 1)
@@ -102,6 +106,7 @@ class WaitQueues:
                 waiter.session, waiter.op, waiter.wait_ms, waiter.lease, waiter.owner, waiter.read_ns
             )
             copy.state, copy.group, copy.rank, copy.first_us = state, group, waiter.rank, waiter.first_us
+            copy.began_ns, copy.note = waiter.began_ns, waiter.note
             group.waiters.append(copy)
             self.lists.link(state, copy)
             if waiter.holds:
@@ -163,6 +168,8 @@ class WaitQueues:
         if others is not waiter and isinstance(others, dict):
             del others[waiter]
             self.by_owner[waiter.owner_id] = others if len(others) > 1 else next(iter(others))
+        if self._continued:
+            self._continued.pop(waiter, None)
         self.count -= 1
         if name := waiter.session.rights.name:
             add_count(self.by_token_name, name, -1)
@@ -170,13 +177,17 @@ class WaitQueues:
 
     # --- lookups; each returned list is a copy, so the caller may remove its waiters
 
-    def oldest_read_ns(self, now_ns: int, wait_max_ms: int) -> int:
-        """Return the arrival time of the oldest waiter that asked to wait at most so long, or else `now_ns`."""
+    def oldest_began_ns(self, now_ns: int, *, limited: bool) -> int:
+        """Return when the oldest queued call began, or else `now_ns`. `limited` skips the long calls."""
+        oldest_ns = now_ns
+        for waiter in islice(self._continued, _SCAN_MAX):
+            if waiter.began_ns < oldest_ns and not (limited and waiter.is_long_call):
+                oldest_ns = waiter.began_ns
         for owner_id in islice(self.by_owner, _SCAN_MAX):
             waiter = self.of_owner(owner_id, 1)[0]
-            if waiter.wait_ms <= wait_max_ms:
-                return min(now_ns, waiter.read_ns)
-        return now_ns
+            if not (limited and waiter.is_long_call):
+                return min(oldest_ns, waiter.began_ns)
+        return oldest_ns
 
     def over_quota(self, session: ManagerSession, further: int) -> bool:
         """Return whether the session's token would exceed `max_waiting` with `further` more waiters."""

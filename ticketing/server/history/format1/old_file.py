@@ -86,9 +86,9 @@ class OldFile:
 
     def span_below(self, token: int) -> list[Entry]:
         """Return the entries of the highest span below a fencing token, or none at the end."""
-        rows = self._rows(GrantRow._fields, _NEXT_SPAN, below=token) if self.since_ms else []
+        rows = self._rows(GrantRow._fields[:-2], _NEXT_SPAN, below=token) if self.since_ms else []
         with _blaming_old_file():
-            checked = list(map(GrantRow._make, msgspec.convert(rows, list[_Row], strict=False)))
+            checked = [GrantRow(*row, None, None) for row in msgspec.convert(rows, list[_Row], strict=False)]
         if any(row.outcome not in OUTCOMES for row in checked):
             raise OldFileDamagedError("a grant has an unknown outcome")
         if any(row.token >= token for row in checked):
