@@ -163,6 +163,8 @@ ROWS = [
         9,
         "begins at",
     ),
+    Row("locks stats", history("not_recorded"), 9, "1 gap"),
+    Row("locks stats -o csv", both(history("sampled"), node_is_down), 7, "only node-3"),
     Row("locks history --since 1h", history("not_recorded"), 9, "1 gap"),
     Row("locks history --since 1h", history(events=PAGE_MAX), 9, "at most 1,000"),
     Row("locks history --note n", history("not_searched"), 9, "ran out of time"),

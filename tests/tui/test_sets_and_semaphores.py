@@ -10,7 +10,7 @@ from contextlib import aclosing, redirect_stdout
 import pytest
 
 from tests.tui.harness import run_dashboard
-from ticketing import TicketBroker
+from ticketing import TicketBroker, TicketError
 from ticketing.cli.main import main
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.tui.query import Query
@@ -182,9 +182,8 @@ async def test_past_grants_show_in_the_history_and_the_hottest_keys(cluster, bro
         await top.press("h")
         await top.until_shown("Hottest keys of the last")
         await top.press("enter")
-        await top.until(
-            lambda: top.shows("key     brief") and sum("released: " in line for line in top.lines()) == 10
-        )
+        await top.until(lambda: top.shows("key     brief") and top.shows("Last hour: 30 grants"))
+        assert sum("released: " in line for line in top.lines()) > 4
         await top.press("escape", "s")
         await top.until_shown("WAITED▼")
         await top.press("escape")
@@ -194,6 +193,23 @@ async def test_past_grants_show_in_the_history_and_the_hottest_keys(cluster, bro
         await top.press("enter")
         await top.until(lambda: top.shows("key     stuck") and top.shows("reason: hung"))
     assert [await held.release(), await abandoned.release()] == [False, False]
+
+
+async def test_key_page_draws_the_last_hour_and_lists_who_gave_up_on_request(cluster, broker):
+    async with broker.semaphore("envs", 1), TicketBroker.from_config(cluster.config) as other:
+        with pytest.raises(TicketError):
+            await other.semaphore("envs", 1, wait=1, note="pipeline 7").acquire()
+    async with run_dashboard(cluster) as top:
+        await top.resize(80, 24)
+        await top.press("slash", *"envs", "enter")
+        await top.until_shown("enter opens this key")
+        await top.press("enter")
+        await top.until_shown("Last hour: 1 grant, 1 gave up")
+        assert top.shows("granted after ")
+        assert top.shows("│in use  ")
+        assert not top.shows("pipeline 7")
+        await top.press("u")
+        await top.until_shown("timed_out after ")
 
 
 async def test_large_groups_do_not_push_other_keys_off_the_page(cluster, broker):

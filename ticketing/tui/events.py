@@ -9,10 +9,11 @@ from typing import NamedTuple
 
 from ticketing.admin.events import Report
 from ticketing.admin.history import event_details, event_holder
+from ticketing.console.numbers import duration
 from ticketing.console.story.folding import shorten
 from ticketing.console.story.story import Story
 from ticketing.console.text import Tone
-from ticketing.reports.models import HistoryEvent, Lock
+from ticketing.reports.models import GAVE_UP_KINDS, HistoryEvent, Lock
 from ticketing.tui.model import KeyView, holder_name
 
 EVENTS_MAX = 200
@@ -57,12 +58,15 @@ def most_notable(events: Sequence[Event], count: int) -> list[Event]:
 
 
 def history_line(event: HistoryEvent) -> Event:
-    """Describe the start or the end of a grant."""
-    text = ", ".join((f"{event.what}: {event_holder(event)}", *event_details(event), f"token {event.token}"))
+    """Describe the start or the end of a grant, or a call that gave up."""
+    has_waited = event.waited_ms is not None and event.what in ("granted", *GAVE_UP_KINDS)
+    what = f"{event.what} after {duration(event.waited_ms)}" if has_waited else event.what
+    token = [f"token {event.token}"] if event.token else []
+    text = ", ".join((f"{what}: {event_holder(event)}", *event_details(event), *token))
     return Event(
         event.time_ms,
         text[:EVENT_CHARS_MAX],
-        Tone.WARN if event.what in ("expired", "revoked") else Tone.PLAIN,
+        Tone.WARN if event.what in ("expired", "revoked", *GAVE_UP_KINDS) else Tone.PLAIN,
     )
 
 

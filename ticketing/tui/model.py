@@ -9,6 +9,7 @@ from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.notices import NOTICE_CODES
+from ticketing.admin.usage.figures import Figures, Timeline
 from ticketing.console.numbers import count
 from ticketing.console.text import Glyphs
 from ticketing.reports.diagnosis import serving_leader
@@ -120,6 +121,15 @@ class ClientsView:
 
 
 @dataclass(frozen=True, slots=True)
+class KeyUsage:
+    """The last hour of one key. Without figures, `problem` says why."""
+
+    figures: Figures | None = None
+    timeline: Timeline | None = None
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class KeyView:
     """One key with its queue. After a failed request it keeps its content and has an `error`."""
 
@@ -130,6 +140,7 @@ class KeyView:
     error: str = ""
     history: tuple[HistoryEvent, ...] | None = None
     """Newest first. None if no node keeps a history."""
+    usage: KeyUsage | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,8 @@ class Query:
     limit: int = 100
     key: str | None = None
     waiters: int = 100
+    gave_up: bool = False
+    """Also list the calls that gave up in the key's history."""
     hot: str | None = None
     """One of `HOT_ORDERS`."""
     grouped: bool = True

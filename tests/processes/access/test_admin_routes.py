@@ -41,6 +41,8 @@ ROUTES = {
     "GET /v1/locks/{key}": (READERS, 200),
     "GET /v1/history": (READERS, 200),
     "GET /v1/history/grants": (READERS, 200),
+    "GET /v1/history/usage": (READERS, 200),
+    "GET /v1/history/gave-up": (READERS, 200),
     "GET /v1/history/events": (READERS, 200),
     "GET /v1/clients": (READERS, 200),
     "GET /v1/hot": (READERS, 200),

@@ -116,6 +116,11 @@ def page_of(store, search, after=0):
     return msgspec.json.decode(msgspec.json.encode(store.grants(search, int(after), END_MS)))
 
 
+def without_waits(value):
+    """Leave out the fields that the versions up to 1.10 neither store nor show."""
+    return {name: each for name, each in value.items() if name not in ("waited_ms", "limit")}
+
+
 def exported(store, search=Search()):  # noqa: B008
     """Return the last page, with the grants of all pages."""
     grants, page = [], {"next": "0"}
@@ -135,7 +140,7 @@ def answers(store, seed, count):
         ]:  # These repeat the export, and the versions that we compare with lack them.
             event.pop("ended_ms", None), event.pop("outcome", None)
         found.append({"search": repr(search), "body": body, "export": exported(store, search)})
-    return json.loads(json.dumps(found))
+    return json.loads(json.dumps(found), object_hook=without_waits)
 
 
 def run(folder, seed, busy, first, end, count, turn_s=None):

@@ -68,7 +68,8 @@ def assert_lacks_only(store, lost, count):
 
 def change_a_bit(store, part, number):
     store.close()
-    with closing(sqlite3.connect(store.path)) as db, db, db.blobopen("data", part, number) as blob:
+    table = "waits" if part == "waits" else "data"
+    with closing(sqlite3.connect(store.path)) as db, db, db.blobopen(table, part, number) as blob:
         blob[len(blob) // 2] ^= 1
 
 

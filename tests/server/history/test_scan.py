@@ -50,13 +50,13 @@ def database():
 @pytest.mark.parametrize(
     ("filters", "inflated_max"),
     [
-        ({}, 3),
-        ({"key": b"stock/event-2026/item-%d/" % MIDDLE}, 4),
-        ({"token": FIRST_TOKEN + MIDDLE}, 3),
-        ({"since_ms": at(MIDDLE), "until_ms": at(MIDDLE + 5)}, 3),
-        ({"note": "주문", "since_ms": at((SPANS - 1) * SPAN_TOKENS)}, 4),
-        ({"prefix": b"stock/event-2026/item-%d" % MIDDLE}, SPANS + 3),
-        ({"note": f"주문 {MIDDLE}"}, SPANS + 3),
+        ({}, 4),
+        ({"key": b"stock/event-2026/item-%d/" % MIDDLE}, 5),
+        ({"token": FIRST_TOKEN + MIDDLE}, 4),
+        ({"since_ms": at(MIDDLE), "until_ms": at(MIDDLE + 5)}, 4),
+        ({"note": "주문", "since_ms": at((SPANS - 1) * SPAN_TOKENS)}, 5),
+        ({"prefix": b"stock/event-2026/item-%d" % MIDDLE}, SPANS + 4),
+        ({"note": f"주문 {MIDDLE}"}, SPANS + 4),
     ],
     ids=str,
 )

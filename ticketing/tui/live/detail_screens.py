@@ -38,10 +38,13 @@ from ticketing.tui.render.locks import (
 )
 from ticketing.tui.render.nodes import node_lines
 from ticketing.tui.render.summary import event_lines, health_line
+from ticketing.tui.render.usage import usage_lines, usage_title
 from ticketing.tui.state import DashboardState
 
 HISTORY_LINES = 4
 HISTORY_HEIGHT_MIN = 18
+USAGE_HEIGHT_MIN = 24
+TALL_HEIGHT = 40
 
 
 class _DetailScreen(DashboardScreen):
@@ -70,7 +73,10 @@ class KeyScreen(_DetailScreen):
 
     AUTO_FOCUS = "#waiters"
     LEGEND = legends.KEY
-    BINDINGS: ClassVar[list[BindingType]] = [*LOCK_BINDINGS]
+    BINDINGS: ClassVar[list[BindingType]] = [
+        *LOCK_BINDINGS,
+        Binding("u", "toggle_gave_up", "List the calls that gave up in the history", show=False),
+    ]
 
     def compose(self) -> ComposeResult:
         """Create the widgets."""
@@ -84,6 +90,7 @@ class KeyScreen(_DetailScreen):
             Rows(glyphs, permit_header, lambda lock: lock.slot, id="permits"),
         )
         yield panel("Queue", Rows(glyphs, header, lambda entry: entry[1].owner, id="waiters"))
+        yield panel("Last hour", Lines(glyphs, id="usage"))
         yield panel("History (UTC)", Lines(glyphs, id="history"))
         yield KeyBar(glyphs)
 
@@ -95,6 +102,10 @@ class KeyScreen(_DetailScreen):
     def on_rows_moved(self) -> None:
         """Request more waiters and permits as the cursor moves down."""
         self.change_query(waiters=rows_for(max(rows.cursor for rows in self.query(Rows)) + self.size.height))
+
+    def action_toggle_gave_up(self) -> None:
+        """Add the calls that gave up to the history, or remove them."""
+        self.change_query(gave_up=not self.state.query.gave_up)
 
     def selected_lock(self) -> Lock:
         """Return the permit under the cursor or the key's lock, which has no token while the key is free."""
@@ -122,10 +133,27 @@ class KeyScreen(_DetailScreen):
         )
         history = self.query_one("#history", Lines)
         history.display = self.size.height >= HISTORY_HEIGHT_MIN
+        history.border_title = (
+            "History with the calls that gave up (UTC)" if state.query.gave_up else "History (UTC)"
+        )
+        usage_height = self._show_usage(view)
         # The history gets what the queue leaves. The health line, the queue's header and the key bar take a line each.
         used = len(detail) + max(1, len(view.detail.waiters)) + 3 * border_lines(self.size.height) + 3
-        spare = 0 if permits.display else self.size.height - used
-        history.show(event_lines(state.key_history.events, max(HISTORY_LINES, spare), self.glyphs))
+        spare = 0 if permits.display else self.size.height - used - usage_height
+        # On a small screen, the picture takes its lines from the history first.
+        least = 1 if usage_height and self.size.height < TALL_HEIGHT else HISTORY_LINES
+        history.show(event_lines(state.key_history.events, max(least, spare), self.glyphs))
+
+    def _show_usage(self, view: KeyView) -> int:
+        """Draw the last hour, and return the lines that it takes."""
+        usage, height = self.query_one("#usage", Lines), self.size.height
+        usage.display = view.usage is not None and height >= USAGE_HEIGHT_MIN
+        if view.usage is None or not usage.display:
+            return 0
+        lines = usage_lines(view.usage, self.size.width - 2, 3 if height >= TALL_HEIGHT else 1, self.glyphs)
+        usage.border_title = usage_title(view.usage)
+        usage.show(lines)
+        return len(lines) + border_lines(height)
 
     def _view(self) -> KeyView:
         view = self.state.snapshot.key if self.state.snapshot else None

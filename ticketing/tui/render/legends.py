@@ -45,6 +45,12 @@ KEY: Legend = {
         "LEASE": "The lease that it asks for",
         "OWNER": "The request's id",
     },
+    "Last hour": {
+        "wait": "The longest wait of the calls granted then",
+        "in use": "The mean number of permits held; a lock has one",
+        "gave up": "Calls that timed out or were cancelled",
+        "full": "The share of time with no free permit",
+    },
     "Permits and readers": {"SLOT": "The number of the permit or reader", **_GRANT},
 }
 

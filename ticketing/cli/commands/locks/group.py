@@ -5,7 +5,7 @@ from __future__ import annotations
 from ticketing.cli.options import example, new_app
 from ticketing.cli.typer_classes import lazy_group
 
-_COMMANDS = ("list", "show", "history", "revoke")
+_COMMANDS = ("list", "show", "history", "stats", "revoke")
 
 app = new_app(
     cls=lazy_group({"Commands": {name: f"locks.{name}" for name in _COMMANDS}}), no_args_is_help=True
@@ -14,4 +14,4 @@ app = new_app(
 
 @app.callback(epilog=example("ticketing locks list stock/"))
 def locks() -> None:
-    """Inspect locks, queues and their history, or revoke a lock."""
+    """Inspect locks, queues, past waits and history, or revoke a lock."""

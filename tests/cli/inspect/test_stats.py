@@ -1,0 +1,173 @@
+"""`locks stats`, and the waits in `locks history`, against nodes that differ."""
+
+import csv
+import json
+
+import pytest
+
+from ticketing.admin.usage import groups
+from ticketing.cli.commands.locks import stats
+
+T0 = 1_700_000_000_000
+PERIOD = ("--since", str(T0), "--until", str(T0 + 100_000))
+GAVE_UP = {
+    "time_ms": T0 + 5_000,
+    "what": "timed_out",
+    "key": "staging",
+    "token_name": "web",
+    "waited_ms": 900,
+}
+
+
+def use(token, granted_s, last_s, waited_ms, key="staging", team="web", ended=True, limit=1):
+    return [str(token), key, team, T0 + 1_000 * granted_s, T0 + 1_000 * last_s, ended, waited_ms, limit]
+
+
+@pytest.fixture
+def nodes(fake_admin):
+    uses = [
+        use(1, 0, 10, 0),
+        use(2, 10, 40, 8_000, team="api"),
+        use(3, 40, 50, 20_000),
+        use(4, 50, 55, 3, "=x"),
+    ]
+    fake_admin.on("GET", "/v1/history/usage", {"uses": uses, "since_ms": T0})
+    fake_admin.on("GET", "/v1/history/gave-up", {"events": []})
+    fake_admin.on("GET", "/v1/history/gave-up", {"events": [GAVE_UP | {"calls": 3}]}, "node-2")
+    return fake_admin
+
+
+def rows(run_cli, *options):
+    code, out, err = run_cli("locks", "stats", *PERIOD, *options, "--json")
+    assert code == 0, err
+    return json.loads(out)["rows"]
+
+
+def test_each_key_has_its_figures_once_although_three_nodes_report_it(nodes, run_cli):
+    staging, other = rows(run_cli)
+    assert staging == {
+        "key": "staging",
+        "grants": 3,
+        "gave_up": 3,
+        "unknown_waits": 0,
+        "wait_median_ms": 8_000,
+        "wait_p95_ms": 20_000,
+        "wait_max_ms": 20_000,
+        "wait_total_ms": 28_000,
+        "hold_median_ms": 10_000,
+        "hold_p95_ms": 30_000,
+        "hold_max_ms": 30_000,
+        "hold_total_ms": 50_000,
+        "mean_in_use": 0.5,
+        "limit": 1,
+        "full_share": 0.5,
+    }
+    assert (other["key"], other["gave_up"]) == ("=x", 0)
+    assert run_cli("locks", "stats", *PERIOD)[1].splitlines()[1].split()[:3] == ["staging", "3", "3"]
+
+
+def test_teams_are_compared_and_a_part_of_a_key_has_no_full_share(nodes, run_cli):
+    teams = [
+        (row["token_name"], row["gave_up"], row["mean_in_use"]) for row in rows(run_cli, "--by", "token")
+    ]
+    assert teams == [("web", 3, 0.25), ("api", 0, 0.3)]
+    assert rows(run_cli, "--holder", "job")[0]["full_share"] is None
+
+
+def test_estimate_is_named_and_says_what_it_leaves_out(nodes, run_cli):
+    uses = [use(1, 0, 10, 0), use(2, 10, 40, 8_000), use(3, 40, 50, 35_000)]
+    nodes.on("GET", "/v1/history/usage", {"uses": uses, "since_ms": T0})
+    (row,) = rows(run_cli, "staging", "--what-if-limit", "2")
+    assert (row["estimate_wait_max_ms"], row["estimate_full_share"]) == (5_000, 0.18)
+    _, out, err = run_cli("locks", "stats", "staging", *PERIOD, "--what-if-limit", "2")
+    assert "estimate for 2 permits" in out
+    assert "leaves out 3 calls that gave up" in err
+
+
+def test_nodes_fill_in_each_others_ends_and_waits(nodes, run_cli):
+    nodes.on("GET", "/v1/history/usage", {"uses": [use(1, 0, 10, None, limit=None)], "since_ms": T0})
+    nodes.on("GET", "/v1/history/usage", {"uses": [use(1, 0, 99, 70, ended=False, limit=3)]}, "node-2")
+    (row,) = rows(run_cli)
+    assert (row["grants"], row["wait_max_ms"], row["hold_max_ms"], row["limit"]) == (1, 70, 10_000, 3)
+
+
+def test_nodes_of_1_10_give_the_holds_and_no_waits(fake_admin, run_cli):
+    grants = [
+        {"token": "1", "key": "k", "granted_ms": T0, "ended_ms": T0 + 10_000, "outcome": "released"},
+        {"token": "2", "key": "k", "granted_ms": T0 + 60_000},
+    ]
+    fake_admin.on("GET", "/v1/history/grants", {"grants": grants, "since_ms": T0})
+    (row,) = rows(run_cli, "k")
+    assert (row["gave_up"], row["unknown_waits"], row["wait_max_ms"]) == (None, 2, None)
+    assert (row["hold_max_ms"], row["full_share"]) == (10_000, 0.5)
+    code, _, err = run_cli("locks", "stats", "k", *PERIOD, "--what-if-limit", "4")
+    assert (code, "no wait of the period is known" in err) == (1, True)
+
+
+def test_a_gap_fails_after_the_figures_are_printed(nodes, run_cli):
+    gap = {"from_ms": T0 + 1, "to_ms": T0 + 9, "why": "sampled"}
+    nodes.on("GET", "/v1/history/usage", {"uses": [use(1, 0, 10, 0)], "since_ms": T0, "gaps": [gap]})
+    code, out, err = run_cli("locks", "stats", *PERIOD)
+    assert (code, "staging" in out, "1 gap" in err) == (9, True, True)
+    assert run_cli("locks", "stats", *PERIOD, "--allow-gaps")[0] == 0
+
+
+def test_csv_has_every_row_where_json_says_that_it_lacks_some(nodes, run_cli, monkeypatch):
+    monkeypatch.setattr(stats, "ROWS_MAX", 1)
+    code, out, _ = run_cli("locks", "stats", *PERIOD, "-o", "csv")
+    table = list(csv.DictReader(out.removeprefix("\ufeff").splitlines()))
+    assert (code, [(row["key"], row["grants"]) for row in table]) == (0, [("'=x", "1"), ("staging", "3")])
+    assert run_cli("locks", "stats", *PERIOD, "--json")[0] == 9
+    assert [row["key"] for row in rows(run_cli, "--limit", "1")] == ["staging"]
+
+
+def test_a_failed_temporary_file_names_the_remedy(nodes, run_cli, monkeypatch, tmp_path):
+    monkeypatch.setattr(groups, "MEMORY_ROWS", 1)
+    monkeypatch.setattr(groups.tempfile, "tempdir", str(tmp_path / "missing"))
+    code, _, err = run_cli("locks", "stats", *PERIOD)
+    assert (code, "TMPDIR" in err) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "k --prefix p",
+        "--by team",
+        "--what-if-limit 4",
+        "k --what-if-limit 0",
+        "k --what-if-limit 4 --by token",
+        "--kind granted",
+        "-o csv --limit 3",
+    ],
+)
+def test_bad_options_are_refused_before_any_request(fake_admin, run_cli, options):
+    assert (run_cli("locks", "stats", *options.split())[0], fake_admin.requests) == (2, [])
+
+
+def test_history_lists_the_calls_that_gave_up_only_on_request(nodes, run_cli):
+    granted = {"time_ms": T0, "what": "granted", "key": "staging", "token": "1"}
+    nodes.on("GET", "/v1/history", {"events": [granted], "since_ms": T0})
+    nodes.on("GET", "/v1/history", {"events": [granted | {"waited_ms": 70}], "since_ms": T0 + 1}, "node-3")
+
+    def events(*options):
+        found = json.loads(run_cli("locks", "history", "--json", *options)[1])["events"]
+        return [(event["what"], event["waited_ms"]) for event in found]
+
+    assert events() == [("granted", 70)]
+    assert events("--kind", "granted,timed_out") == [("timed_out", 900), ("granted", 70)]
+
+
+def test_export_adds_the_calls_that_gave_up_after_the_grants(nodes, run_cli):
+    grant = {"token": "1", "key": "staging", "granted_ms": T0}
+    nodes.on("GET", "/v1/history/grants", {"grants": [grant]})
+    nodes.on("GET", "/v1/history/grants", {"grants": [grant | {"waited_ms": 70, "limit": 3}]}, "node-3")
+
+    def table(*options):
+        out = run_cli("locks", "history", "-o", "csv", *options)[1]
+        return list(csv.DictReader(out.removeprefix("\ufeff").splitlines()))
+
+    (only,) = table()
+    assert list(only.items())[-3:] == [("why", ""), ("waited_ms", "70"), ("limit", "3")]
+    first, last = table("--kind", "granted,timed_out")
+    assert first == only | {"calls": ""}
+    assert [last[name] for name in ("token", "granted_utc", "outcome", "calls")] == ["", "", "timed_out", "3"]

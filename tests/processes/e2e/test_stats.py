@@ -1,0 +1,148 @@
+"""`locks stats` agrees with the clients' own records, through a crash and a rollback. Run with -s for the figures."""
+
+import asyncio
+import contextlib
+import json
+import math
+import sqlite3
+import time
+from random import Random
+
+import pytest
+
+from tests.support.cluster import PROJECT, run_ticketing, until_queued
+from tests.support.releases import RELEASES, restart
+from ticketing import TicketBroker, TicketError
+from ticketing.server.history.blocks import SPAN_TOKENS
+
+JOBS = 60
+
+
+async def locks(cluster, line, program=PROJECT):
+    words = ("locks", *line.split(), "--config", ".")
+    done = await asyncio.to_thread(run_ticketing, *words, folder=cluster.folder, within_s=60, program=program)
+    code, out, err = done
+    assert code == 0, err
+    return [json.loads(each) for each in out.splitlines()]
+
+
+async def run_jobs(broker, key, permits, on_grant=lambda _number: None):
+    """Run the same jobs each time, a little faster than three permits can serve them. Return their waits and holds."""
+    draw, waits_ms, holds_ms = Random(1), [], []
+
+    async def job(number, after_s, hold_s):
+        await asyncio.sleep(after_s)
+        asked_s = time.monotonic()
+        async with broker.semaphore(key, permits, wait=120, lease=60):
+            granted_s = time.monotonic()
+            on_grant(number)
+            await asyncio.sleep(hold_s)
+            holds_ms.append(1_000 * (time.monotonic() - granted_s))
+        waits_ms.append(1_000 * (granted_s - asked_s))
+
+    # Each burst leaves a queue, also with four permits.
+    await asyncio.gather(*(job(n, n // 20 * 7 + n % 20 * 0.05, draw.uniform(0.8, 1.8)) for n in range(JOBS)))
+    return waits_ms, holds_ms
+
+
+def spread(values):
+    return [round(sorted(values)[math.ceil(len(values) * each / 100) - 1]) for each in (50, 95, 100)]
+
+
+def shown(row, subject):
+    return [row[f"{subject}_{name}_ms"] for name in ("median", "p95", "max")]
+
+
+async def test_figures_match_the_clients_records_through_a_crash_of_the_leader(cluster):
+    leader, loop = await cluster.wait_healthy(), asyncio.get_running_loop()
+
+    def crash(number):
+        if number == JOBS // 2:  # A moment later, so that the crash does not swallow a grant's reply.
+            loop.call_later(0.02, leader.kill)
+
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        waits_ms, holds_ms = await run_jobs(broker, "staging", 3, crash)
+    assert not leader.running
+    (row,) = await locks(cluster, "stats staging -o jsonl")
+    print("waits", shown(row, "wait"), spread(waits_ms), "holds", shown(row, "hold"), spread(holds_ms))
+    assert (row["grants"], row["unknown_waits"], row["gave_up"], row["limit"]) == (JOBS, 0, 0, 3)
+    assert shown(row, "wait") == pytest.approx(spread(waits_ms), rel=0.05, abs=50)
+    assert shown(row, "hold")[0] == pytest.approx(spread(holds_ms)[0], rel=0.05, abs=50)
+
+
+async def test_estimate_for_four_permits_matches_a_real_run(cluster):
+    await cluster.wait_healthy()
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        _, (real_ms, _) = await asyncio.gather(run_jobs(broker, "three", 3), run_jobs(broker, "four", 4))
+    (row,) = await locks(cluster, "stats three --what-if-limit 4 -o jsonl")
+    print("three", shown(row, "wait"), "estimate", shown(row, "estimate_wait"), "real", spread(real_ms))
+    assert shown(row, "estimate_wait") == pytest.approx(spread(real_ms), rel=0.1, abs=100)
+
+
+@pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])
+async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previous):
+    cluster = make_cluster(1)
+    cluster.start()
+    node = await cluster.leader()
+
+    async def queue(grants):
+        """Let one call give up and one wait, and then take many more grants."""
+        async with (
+            TicketBroker(cluster.addresses, token=cluster.token) as broker,
+            TicketBroker(cluster.addresses, token=cluster.token) as other,
+        ):
+            held = await broker.semaphore("pool", 1).acquire()
+            with pytest.raises(TicketError):
+                await other.semaphore("pool", 1, wait=1).acquire()
+            waiting = asyncio.create_task(other.semaphore("pool", 1).acquire())
+            await until_queued(cluster, "pool", 1)
+            await held.release()
+            await (await waiting).release()
+            for number in range(grants):
+                async with broker.lock("plain"):
+                    if number % 100 == 0:  # A search makes the node write, and only small blocks are merged.
+                        await node.admin_request("GET", "/v1/history?limit=1")
+
+    def stored(query):
+        with contextlib.closing(sqlite3.connect(next(cluster.folder.rglob("grants-2.sqlite3")))) as db:
+            return db.execute(query).fetchone()[0]
+
+    export = "history --prefix p -o jsonl"
+    orphans = "SELECT count(*) FROM waits WHERE id NOT IN (SELECT id FROM blocks)"
+    # 1.10 merges the blocks of 2.0 only if it adds many grants to their span.
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        while True:
+            async with broker.lock("skipped") as ticket:
+                if ticket.token % SPAN_TOKENS < SPAN_TOKENS // 2:
+                    break
+    await queue(3)
+    before = await locks(cluster, export)
+    assert [row["limit"] for row in before if row["waited_ms"] is not None] == [1, 1, None, None, None]
+
+    await restart(node, previous)
+    await cluster.leader()
+    await queue(600)
+    old = await locks(cluster, export, program=previous)
+    assert old[:5] == [{name: row[name] for name in old[0]} for row in before]
+    (row,) = await locks(cluster, "stats pool -o jsonl")
+    assert (row["grants"], row["unknown_waits"], row["gave_up"]) == (4, 4, None)
+    node.terminate()
+    assert await node.ended(30) == 0
+    assert "history damaged" not in node.log.read_text()
+    assert stored(orphans) > 0
+
+    node.program = PROJECT
+    node.start()
+    await cluster.leader()
+    await queue(0)
+    after = await locks(cluster, export)
+    assert (after[:5], len(after)) == (before, 5 + 602 + 2)
+    (row,) = await locks(cluster, "stats pool -o jsonl")
+    assert (row["grants"], row["unknown_waits"], row["gave_up"]) == (6, 2, 2)
+    calls = await locks(cluster, "history --kind timed_out,cancelled -o jsonl")
+    assert [(call["key"], call["limit"], call["waited_ms"] >= 900) for call in calls] == [
+        ("pool", 1, True)
+    ] * 2
+    node.terminate()
+    assert await node.ended(30) == 0
+    assert stored(orphans) == 0

@@ -1,0 +1,122 @@
+"""The stored waits and limits, and the calls that gave up."""
+
+import sqlite3
+from contextlib import closing
+
+import msgspec
+import pytest
+
+from tests.server.history import random_history
+from tests.server.history.grants import at, batch_of, grant, release
+from tests.server.history.random_history import exported
+from ticketing.locks.token_names import holder_label
+from ticketing.node.admin.history import Search
+from ticketing.node.admin.recorder import GaveUp
+from ticketing.reports.models import GAVE_UP_KINDS, UsagePage
+from ticketing.server.history import block_table, database
+from ticketing.server.history.selection import use_of
+
+
+def waited(number, waited_ms):
+    held = grant(number, b"k")
+    held.waited_ms = waited_ms
+    return held
+
+
+def call(number, keys=b"k", label="job", cancelled=False):
+    return GaveUp(keys, label, 0, False, cancelled, at(number), number, 0, 1)
+
+
+def write_calls(store, calls, now=10):
+    batch = batch_of(0, 0)
+    batch.gave_up = calls
+    store.write([batch], at(now))
+    assert store.fault is None
+
+
+def gave_up(store, *, reverse=False, **filters):
+    events, after = [], None
+    while True:
+        page = store.gave_up(Search(**{"kinds": GAVE_UP_KINDS} | filters), after, at(0), reverse=reverse)
+        events += page["events"]
+        if page["next"] is None:
+            return [(event.waited_ms, event.key) for event in events]
+        after = int(page["next"])
+
+
+@pytest.mark.parametrize("blocks_max", [1, 32])
+def test_an_end_without_a_wait_gets_that_of_its_running_entry(store, monkeypatch, blocks_max):
+    monkeypatch.setattr(block_table, "SPAN_BLOCKS_MAX", blocks_max)
+    store.write([batch_of(0, 2, [release(waited(1, 0))], [waited(0, 700)])], at(2))
+    store.write([batch_of(2, 3, [release(grant(0, b"k"), 2), release(grant(2, b"k"))])], at(3))
+    assert [row["waited_ms"] for row in exported(store)["grants"]] == [700, 0, None]
+
+
+def test_usage_has_the_rows_of_the_export(store, monkeypatch):
+    monkeypatch.setattr(database, "USAGE_ROWS", 50)
+    random_history.record(store, seed=3, busy=100)
+    for search in [Search(), *random_history.searches(3, 25)]:
+        uses, after = [], "0"
+        while after:
+            body = msgspec.json.encode(store.usage(search, int(after), random_history.END_MS))
+            page = msgspec.json.decode(body, type=UsagePage)
+            uses, after = [*uses, *page.uses], page.next
+        opened = store._open()
+        selection = opened.selection(search)
+        spans = sorted({block.span for block in opened.blocks.summaries("blocks")})
+        assert uses == [
+            use_of(row) for span in spans for row in selection.rows(opened.entries(span, selection))
+        ]
+        assert len(uses) == len(exported(store, search)["grants"])
+
+
+@pytest.mark.parametrize("limit", [1, 2, 100])
+@pytest.mark.parametrize(
+    ("filters", "expected"),
+    [
+        ({}, [(1, "k"), (2, "k/1"), (2, "x\0k"), (3, "k"), (4, "")]),
+        ({"key": b"k"}, [(1, "k"), (3, "k")]),
+        ({"key": b"x\0k"}, [(2, "x\0k")]),
+        ({"prefix": b"k/"}, [(2, "k/1")]),
+        ({"holder": "web-1"}, [(3, "k")]),
+        ({"note": "17"}, [(3, "k")]),
+        ({"kinds": ("cancelled",)}, [(3, "k")]),
+        ({"since_ms": at(3), "until_ms": at(3)}, [(3, "k")]),
+        ({"since_ms": at(5)}, []),
+    ],
+    ids=str,
+)
+def test_calls_that_gave_up_are_filtered_in_both_directions(store, filters, expected, limit):
+    near, named = holder_label("web-10", "", "order 170"), holder_label("web-1", "", "order 17")
+    write_calls(store, [call(1, label=near), call(2, b"k/1 x\0k"), call(3, label=named, cancelled=True)])
+    write_calls(store, [call(4, b"", "")])
+    assert gave_up(store, limit=limit, **filters) == expected
+    backwards = sorted(expected, key=lambda each: -each[0])
+    assert gave_up(store, limit=limit, reverse=True, **filters) == backwards
+    assert exported(store)["grants"] == []
+
+
+@pytest.mark.parametrize("store", [{"max_bytes": 1 << 20}], indirect=True)
+def test_a_rush_of_calls_that_gave_up_displaces_no_grant(store):
+    store.write([batch_of(0, 0, [release(waited(0, 5))])], at(0))
+    for first in range(0, 20_000, 400):
+        write_calls(store, [call(number, b"k" * 128) for number in range(first, first + 400)], first + 400)
+    kept = gave_up(store, limit=1_000)
+    assert (len(exported(store)["grants"]), kept[-1][0]) == (1, 19_999)
+    assert 500 < len(kept) < 1_000
+
+
+def test_the_statement_with_which_1_10_deletes_grants_also_deletes_older_calls(store):
+    write_calls(store, [call(1), call(5)])
+    store.close()
+    with closing(sqlite3.connect(store.path)) as db, db:
+        db.execute("UPDATE progress SET since_ms = max(since_ms, ?)", (at(3),))
+    assert gave_up(store) == [(5, "k")]
+
+
+@pytest.mark.parametrize("store", [{"max_age_ms": 60_000}], indirect=True)
+def test_calls_that_gave_up_pass_the_age_limit(store):
+    write_calls(store, [call(1, b"personal"), call(500)], 500)
+    write_calls(store, [], 700)
+    assert gave_up(store) == [(500, "k")]
+    assert b"personal" not in store.path.read_bytes()

@@ -1,0 +1,274 @@
+"""Compute the statistics of one group of grants in a single pass. This module does no I/O."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from heapq import heappop, heappush
+from itertools import accumulate
+from typing import NamedTuple
+
+from ticketing.admin.usage.groups import Chunk
+from ticketing.reports.models import Use
+
+EXACT_VALUES = 20_000
+"""A distribution with more distinct values rounds them to three digits, which bounds its memory."""
+COLUMNS = 60
+
+
+class Window(NamedTuple):
+    """The period that the statistics cover, in Unix milliseconds."""
+
+    from_ms: int
+    to_ms: int
+
+    @property
+    def length_ms(self) -> int:
+        """At least 1, so that it can divide."""
+        return max(1, self.to_ms - self.from_ms)
+
+
+class Spread(NamedTuple):
+    """Nearest-rank percentiles of some durations. Each is None if there is no duration."""
+
+    median_ms: int | None = None
+    p95_ms: int | None = None
+    max_ms: int | None = None
+    total_ms: int | None = None
+
+
+class Figures(NamedTuple):
+    """The statistics of one key or token name."""
+
+    name: str
+    grants: int
+    """Those that began in the period. The waits are theirs, and the holds are those of the ended ones."""
+    gave_up: int
+    unknown_waits: int
+    wait: Spread
+    hold: Spread
+    mean_in_use: float
+    """The mean number of permits that were held. A lock is one permit."""
+    limit: int | None
+    """The latest limit."""
+    full_share: float | None
+    """The share of time in which no permit was free. It leaves out the time in which the limit is unknown."""
+
+
+class Distribution:
+    """Counts durations."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[int] = Counter()
+        self._max_ms = self._total_ms = 0
+
+    def add(self, values_ms: Sequence[int]) -> None:
+        """Count more durations."""
+        if not values_ms:
+            return
+        self._counts.update(values_ms)
+        self._max_ms = max(self._max_ms, max(values_ms))  # noqa: PLW3301 - unpacking would copy them
+        self._total_ms += sum(values_ms)
+        if len(self._counts) > EXACT_VALUES:
+            exact, self._counts = self._counts, Counter()
+            for value, count in exact.items():
+                self._counts[round(value, 3 - len(str(value)))] += count
+
+    def spread(self) -> Spread:
+        """Return the percentiles. The longest duration and the total are always exact."""
+        if not self._counts:
+            return Spread()
+        values = sorted(self._counts)
+        ranks = list(accumulate(map(self._counts.__getitem__, values)))
+        median, p95 = (values[bisect_left(ranks, ranks[-1] * each / 100)] for each in (50, 95))
+        return Spread(min(median, self._max_ms), min(p95, self._max_ms), self._max_ms, self._total_ms)
+
+
+class Timeline:
+    """One key's waits and use in `COLUMNS` equal parts of the period."""
+
+    def __init__(self, window: Window) -> None:
+        self.window = window
+        self.step_ms = window.length_ms / COLUMNS
+        self.wait_max_ms: list[int | None] = [None] * COLUMNS
+        """The longest known wait of the calls that were granted in each part."""
+        self.mean_in_use = [0.0] * COLUMNS
+        self.gave_up = [0] * COLUMNS
+
+    def _column(self, time_ms: float) -> int:
+        column = int((time_ms - self.window.from_ms) / self.step_ms)
+        return column if column < COLUMNS else COLUMNS - 1
+
+    def add_calls(self, uses: Iterable[Use], gave_up: Iterable[tuple[float, int]]) -> None:
+        """Add the grants and the calls that gave up, all within the period."""
+        longest = self.wait_max_ms
+        for use in uses:
+            if use.waited_ms is not None:
+                column = self._column(use.granted_ms)
+                if use.waited_ms >= (longest[column] or 0):
+                    longest[column] = use.waited_ms
+        for time_ms, calls in gave_up:
+            self.gave_up[self._column(time_ms)] += calls
+
+    def add_use(self, from_ms: float, to_ms: float, permits: int) -> None:
+        """Add a time within the period in which this many permits were held."""
+        first, last = self._column(from_ms), self._column(to_ms)
+        for column in range(first, last):
+            edge_ms = self.window.from_ms + (column + 1) * self.step_ms
+            self.mean_in_use[column] += permits * (edge_ms - from_ms) / self.step_ms
+            from_ms = edge_ms
+        self.mean_in_use[last] += permits * (to_ms - from_ms) / self.step_ms
+
+
+class Occupancy:
+    """Follows the number of permits in use on one key. It takes the grants in the order of their fencing tokens."""
+
+    def __init__(self, window: Window, timeline: Timeline | None = None) -> None:
+        self._window, self._timeline = window, timeline
+        self._now_ms = window.from_ms
+        self._ends: list[tuple[int, int]] = []
+        """A heap of the end and the permits of each grant that is held at `_now_ms`."""
+        self._in_use = self._full_ms = self._unknown_ms = 0
+        self._is_new = True
+        self.limit: int | None = None
+
+    def add(self, from_ms: int, to_ms: int, permits: int, limit: int | None) -> None:
+        """Add a grant. One that seems to begin before its predecessor, by another clock, begins with it."""
+        if self._is_new:
+            self._is_new, self.limit = False, limit
+        self._advance(from_ms)
+        self.limit = limit
+        self._in_use += permits
+        heappush(self._ends, (to_ms, permits))
+
+    def full_share(self) -> float | None:
+        """Finish, and return `Figures.full_share`."""
+        self._advance(self._window.to_ms)
+        known_ms = self._window.length_ms - self._unknown_ms
+        return self._full_ms / known_ms if known_ms > 0 and not self._is_new else None
+
+    def _advance(self, to_ms: int) -> None:
+        if to_ms > self._window.to_ms:
+            to_ms = self._window.to_ms
+        ends = self._ends
+        while ends and ends[0][0] <= to_ms:
+            end_ms, permits = heappop(ends)
+            self._pass(end_ms)
+            self._in_use -= permits
+        self._pass(to_ms)
+
+    def _pass(self, to_ms: int) -> None:
+        if to_ms <= self._now_ms:
+            return
+        in_use = self._in_use
+        if self.limit is None:
+            self._unknown_ms += to_ms - self._now_ms
+        elif in_use >= self.limit:
+            self._full_ms += to_ms - self._now_ms
+        if in_use and self._timeline:
+            self._timeline.add_use(self._now_ms, to_ms, in_use)
+        self._now_ms = to_ms
+
+
+class Estimate(NamedTuple):
+    """What the recorded calls would have met with another limit."""
+
+    limit: int
+    grants: int
+    wait: Spread
+    full_share: float | None
+
+
+class CannotReplayError(Exception):
+    """The recorded grants do not fit the replay. The text says why."""
+
+
+class Replay:
+    """Serves the recorded calls of one key again with another limit.
+
+    The order of the fencing tokens is the order of the queue, so no call starts before the one granted ahead of it.
+    """
+
+    def __init__(self, window: Window, limit: int) -> None:
+        self._window, self._limit = window, limit
+        self._free = limit
+        self._ends: list[tuple[int, int]] = []
+        self._start_ms = self._grants = 0
+        self._waits = Distribution()
+        self._occupancy = Occupancy(window)
+
+    def add(self, uses: Iterable[Use]) -> None:
+        """Replay more grants. One with an unknown wait arrives when it was granted. Raises `CannotReplayError`."""
+        waits = []
+        for use in uses:
+            if use.shared:
+                raise CannotReplayError("it has readers, who take no permits")
+            if use.permits > self._limit:
+                raise CannotReplayError(f"one of its grants took {use.permits} permits")
+            counts = use.granted_ms >= self._window.from_ms
+            # The queue before the period is unknown, so an earlier grant keeps its time.
+            arrived_ms = use.granted_ms - ((use.waited_ms or 0) if counts else 0)
+            start_ms = max(arrived_ms, self._start_ms)
+            while self._free < use.permits:
+                end_ms, permits = heappop(self._ends)
+                start_ms, self._free = max(start_ms, end_ms), self._free + permits
+            end_ms = start_ms + use.last_ms - use.granted_ms
+            heappush(self._ends, (end_ms, use.permits))
+            self._start_ms, self._free = start_ms, self._free - use.permits
+            self._occupancy.add(start_ms, end_ms, use.permits, self._limit)
+            if counts:
+                waits.append(start_ms - arrived_ms)
+        self._grants += len(waits)
+        self._waits.add(waits)
+
+    def estimate(self) -> Estimate:
+        """Finish, and return the result."""
+        return Estimate(self._limit, self._grants, self._waits.spread(), self._occupancy.full_share())
+
+
+def figures_of(
+    name: str,
+    chunks: Iterable[Chunk],
+    window: Window,
+    *,
+    whole_key: bool,
+    timeline: Timeline | None = None,
+    replay: Replay | None = None,
+) -> Figures:
+    """Return a group's statistics, and fill `timeline` and `replay`.
+
+    `whole_key` means that the group has every grant of one key. Nothing else shows when the key was full.
+    """
+    from_ms, to_ms = window
+    waits, holds, occupancy = Distribution(), Distribution(), Occupancy(window, timeline)
+    grants = known_waits = gave_up = used_ms = 0
+    for chunk in chunks:
+        uses = [use for use in chunk.uses if use.last_ms >= from_ms and use.granted_ms <= to_ms]
+        begun = [use for use in uses if use.granted_ms >= from_ms]
+        known = [use.waited_ms for use in begun if use.waited_ms is not None]
+        given_up = [each for each in chunk.gave_up if from_ms <= each[0] <= to_ms]
+        grants, known_waits = grants + len(begun), known_waits + len(known)
+        gave_up += sum(calls for _, calls in given_up)
+        waits.add(known)
+        holds.add([use.last_ms - use.granted_ms for use in begun if use.ended])
+        for use in uses:
+            used_ms += use.permits * (min(use.last_ms, to_ms) - max(use.granted_ms, from_ms))
+            if whole_key or timeline:
+                occupancy.add(use.granted_ms, use.last_ms, use.permits, use.limit)
+        if timeline:
+            timeline.add_calls(begun, given_up)
+        if replay:
+            replay.add(uses)
+    full_share = occupancy.full_share()
+    return Figures(
+        name,
+        grants,
+        gave_up,
+        grants - known_waits,
+        waits.spread(),
+        holds.spread(),
+        used_ms / window.length_ms,
+        occupancy.limit,
+        full_share if whole_key else None,
+    )

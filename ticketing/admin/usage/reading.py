@@ -1,0 +1,117 @@
+"""Read what the statistics need from all nodes, and merge it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from contextlib import aclosing
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ticketing.admin.client import AdminClient, Reply
+from ticketing.admin.errors import AdminError
+from ticketing.admin.history import merged_history
+from ticketing.admin.history_export import export_gave_up, grant_pages, merge_pages, pages_of
+from ticketing.admin.usage.figures import Window
+from ticketing.admin.usage.groups import Groups
+from ticketing.reports.models import Coverage, Grant, GrantPage, HistoryEvent, Page, UsagePage, Use, parse
+
+
+class Reading(NamedTuple):
+    """What a read found besides its rows."""
+
+    replies: list[Reply]
+    """Each node's `Coverage`, or its error."""
+    coverage: Coverage | None
+    """The merged one, or None if every node failed."""
+    window: Window
+    """The part of the requested period that the history reaches."""
+    counts_gave_up: bool
+    """Some node records the calls that gave up."""
+    keyless_calls: int
+    """Calls that gave up in a rush, and whose keys were not recorded."""
+
+
+async def read_usage(
+    client: AdminClient,
+    query: Mapping[str, Any],
+    groups: Groups,
+    now_ms: int,
+    on_progress: Callable[[int, int], None],
+) -> Reading:
+    """Fill `groups`. After each page, `on_progress` gets the number of rows and the time of the latest grant."""
+    rows = keyless_calls = newest_ms = 0
+
+    def add_uses(uses: list[Use]) -> None:
+        nonlocal rows, newest_ms
+        groups.add_uses(uses)
+        rows, newest_ms = rows + len(uses), max(newest_ms, *(use.last_ms for use in uses))
+        on_progress(rows, uses[-1].granted_ms)
+
+    def add_gave_up(events: list[HistoryEvent]) -> None:
+        nonlocal keyless_calls, newest_ms
+        groups.add_gave_up([event for event in events if event.key])
+        keyless_calls += sum(event.calls or 1 for event in events if not event.key)
+        newest_ms = max(newest_ms, *(int(event.time_ms) for event in events))
+
+    replies = await merge_pages(
+        client, lambda address: _pages(client, address, query, now_ms), _merged, add_uses
+    )
+    replies, counts_gave_up = await export_gave_up(client, replies, {**query, "kinds": None}, add_gave_up)
+    merged = merged_history(replies, 0)
+    coverage = None if merged is None else parse(Coverage, merged)
+    to_ms = max(now_ms, newest_ms)  # This machine's clock may lag.
+    if query.get("until_ms") is not None:
+        to_ms = min(to_ms, query["until_ms"])
+    from_ms = max(query.get("since_ms") or 0, int((coverage and coverage.since_ms) or 0))
+    return Reading(replies, coverage, Window(min(from_ms, to_ms), to_ms), counts_gave_up, keyless_calls)
+
+
+async def _pages(
+    client: AdminClient, address: str, query: Mapping[str, Any], now_ms: int
+) -> AsyncGenerator[tuple[Page, Iterable[Use]]]:
+    try:
+        async with aclosing(pages_of(client, address, "/v1/history/usage", UsagePage, query)) as pages:
+            async for page in pages:
+                yield page, page.uses
+    except AdminError as error:
+        if error.code != "not_found":
+            raise
+        # A node of 1.10 has only the export.
+        async with aclosing(grant_pages(client, address, query)) as old_pages:
+            async for old_page in old_pages:
+                yield old_page, [_use_of(grant, old_page, now_ms) for grant in old_page.grants]
+
+
+def _use_of(grant: Grant, page: GrantPage, now_ms: int) -> Use:
+    last_ms = grant.ended_ms
+    if last_ms is None:  # It counts as held until the next gap.
+        last_ms = min((gap.from_ms for gap in page.gaps if gap.to_ms > grant.granted_ms), default=now_ms)
+    return Use(
+        grant.token,
+        grant.key,
+        grant.token_name,
+        int(grant.granted_ms),
+        int(max(last_ms, grant.granted_ms)),
+        ended=grant.ended_ms is not None,
+        limit=1 if grant.slot is None else None,
+        shared=grant.shared,
+    )
+
+
+def _merged(records: list[list[Use]]) -> list[Use]:
+    """Keep one copy of each grant, with all that any node knows of it."""
+    first, *others = [uses for uses in records if uses] or [[]]
+    if all(uses == first for uses in others):
+        return first
+    merged: dict[tuple[int, str], Use] = {}
+    for uses in records:
+        for use in uses:
+            identity = int(use.token), use.key
+            if (known := merged.setdefault(identity, use)) != use:
+                merged[identity] = msgspec.structs.replace(
+                    max(known, use, key=lambda each: (each.ended, each.last_ms)),
+                    waited_ms=use.waited_ms if known.waited_ms is None else known.waited_ms,
+                    limit=known.limit or use.limit,
+                )
+    return [merged[identity] for identity in sorted(merged)]

@@ -1,0 +1,126 @@
+"""Store and read the calls that gave up. The recorder bounds their rate, so each can have a row of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from ticketing.locks.token_names import split_label
+from ticketing.node.admin.history import Search
+from ticketing.node.admin.recorder import GaveUp
+from ticketing.reports import models
+from ticketing.server.history.connection import Connection
+from ticketing.server.history.damage import DamagedFileError
+
+SHARE = 8
+"""The rows take at most one part in this many of the size limit, so a rush cannot displace the grants."""
+ROW_BYTES = 64
+"""What a row and its index entry take besides the keys and the label."""
+
+# Version 1.10 does not know the table. The trigger makes it delete the rows, which can be personal data, all the same.
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS gave_up (
+    position INTEGER PRIMARY KEY, keys BLOB, label BLOB, permits_limit INTEGER, shared INTEGER, cancelled INTEGER,
+    ended_ms INTEGER, waited_ms INTEGER, calls INTEGER
+);
+CREATE INDEX IF NOT EXISTS gave_up_by_end ON gave_up (ended_ms);
+CREATE TRIGGER IF NOT EXISTS gave_up_expires AFTER UPDATE OF since_ms ON progress BEGIN
+    DELETE FROM gave_up WHERE ended_ms < NEW.since_ms;
+END;
+"""
+"""`position` advances by each row's size, so the difference of two positions is the bytes between them."""
+
+_COLUMNS = (
+    "position",
+    "hex(keys)",
+    "hex(label)",
+    "permits_limit",
+    "shared",
+    "cancelled",
+    "ended_ms",
+    "waited_ms",
+    "calls",
+)
+_Row = tuple[int, str, str, int, int, int, int, int, int]
+
+
+def add(db: Connection, calls: Sequence[GaveUp]) -> None:
+    """Add rows, within a transaction."""
+    position, rows = db.value("SELECT max(position) FROM gave_up") or 0, []
+    for call in calls:
+        keys, label = b" %b " % call.keys, call.label.encode()  # Spaces thus surround every key.
+        position += ROW_BYTES + len(keys) + len(label)
+        numbers = (call.limit, call.shared, call.cancelled, call.ended_ms, call.waited_ms, call.calls)
+        rows.append((position, keys, label, *numbers))
+    db.insert("gave_up", rows)
+
+
+def trim(db: Connection, oldest_ms: int, max_bytes: int) -> None:
+    """Delete the rows that are too old, or beyond their share of the file, within a transaction."""
+    db.execute("DELETE FROM gave_up WHERE ended_ms < ?", (oldest_ms,))
+    db.execute(
+        "DELETE FROM gave_up WHERE position <= (SELECT max(position) FROM gave_up) - ?", (max_bytes // SHARE,)
+    )
+
+
+def page(db: Connection, search: Search, after: int | None, *, reverse: bool) -> dict[str, Any]:
+    """Return the `events` and `next` of a `GaveUpPage`. A page never splits a key set."""
+    # Positions follow the times, except where a clock has stepped back. So the index bounds the rows to examine.
+    period = "ended_ms BETWEEN :since_ms AND :until_ms"
+    values = search._asdict()
+    first, last = db.execute(
+        f"SELECT min(position), max(position) FROM gave_up INDEXED BY gave_up_by_end WHERE {period}",  # noqa: S608
+        values,
+    ).fetchone()
+    if first is None:
+        return {"events": [], "next": None}
+    if after is not None:
+        first, last = (first, min(last, after - 1)) if reverse else (max(first, after + 1), last)
+    outcomes = ", ".join(str(int(kind == models.CANCELLED)) for kind in search.kinds)
+    source = f"""gave_up NOT INDEXED WHERE position BETWEEN :first AND :last AND {period}
+        AND cancelled IN ({outcomes}) AND instr(keys, :keys) AND instr(label, :holder) AND instr(label, :note)
+        ORDER BY position {"DESC" if reverse else "ASC"} LIMIT :limit"""
+    values |= {
+        "first": first,
+        "last": last,
+        "keys": b" %b " % search.key if search.key else b" " + search.prefix,
+        "holder": search.holder.encode(),
+        "note": search.note.encode(),
+    }
+    try:
+        rows = sorted(msgspec.convert(db.rows(_COLUMNS, source, values), list[_Row]), reverse=reverse)
+    except msgspec.ValidationError:
+        raise DamagedFileError("a call that gave up has a value that is not a number") from None
+    events: list[models.HistoryEvent] = []
+    for row in rows:
+        events += _events(row, search)
+        if len(events) >= search.limit:
+            return {"events": events, "next": str(row[0])}
+    return {"events": events, "next": str(rows[-1][0]) if len(rows) == search.limit else None}
+
+
+def _events(row: _Row, search: Search) -> list[models.HistoryEvent]:
+    _, stored_keys, label, limit, shared, cancelled, ended_ms, waited_ms, calls = row
+    name, note, token_name = split_label(bytes.fromhex(label).decode(errors="replace"))
+    if not (models.is_named(name, search.holder) and models.mentions(note, search.note)):
+        return []
+    keys = bytes.fromhex(stored_keys)[1:-1].split(b" ")
+    return [
+        models.HistoryEvent(
+            time_ms=ended_ms,
+            what=models.CANCELLED if cancelled else models.TIMED_OUT,
+            key=key.decode(errors="replace"),
+            name=name,
+            token_name=token_name or None,
+            note=note or None,
+            shared=bool(shared),
+            set_size=len(keys) if len(keys) > 1 else None,
+            waited_ms=waited_ms,
+            limit=limit or None,
+            calls=calls,
+        )
+        for key in keys
+        if key.startswith(search.prefix) and search.key in (b"", key)
+    ]

@@ -1,0 +1,30 @@
+"""The last hour of one key."""
+
+from __future__ import annotations
+
+from ticketing.console.numbers import count, duration, percent
+from ticketing.console.text import Cell, Glyphs, Line, Tone
+from ticketing.console.usage_picture import picture
+from ticketing.console.words import counted
+from ticketing.tui.model import KeyUsage
+
+
+def usage_title(usage: KeyUsage) -> str:
+    """Return the panel's title, which has the main figures."""
+    if (figures := usage.figures) is None:
+        return "Last hour"
+    parts = (
+        counted(figures.grants, "grant"),
+        figures.gave_up and f"{count(figures.gave_up)} gave up",
+        figures.wait.p95_ms is not None and f"p95 wait {duration(figures.wait.p95_ms)}",
+        figures.full_share is not None and f"full {percent(figures.full_share)}",
+    )
+    about = f" ({usage.problem})" if usage.problem else ""
+    return f"Last hour{about}: {', '.join(part for part in parts if isinstance(part, str))}"
+
+
+def usage_lines(usage: KeyUsage, width: int, height: int, glyphs: Glyphs) -> list[Line]:
+    """Return the picture, whose two charts have `height` lines each."""
+    if usage.figures is None or usage.timeline is None:
+        return [[Cell(usage.problem, Tone.DIM)]]
+    return picture(usage.timeline, usage.figures.limit, width, height, glyphs)
