@@ -116,7 +116,7 @@ def finish(terminal):
     [
         ("& in a script", "footer"),
         *(pytest.param(start, "footer", marks=slow) for start in list(STARTS)[1:]),
-        *(pytest.param("& in a script", display, marks=slow) for display in ("steps", "export", "watch")),
+        *(pytest.param("& in a script", display, marks=slow) for display in ("steps", "export")),
     ],
 )
 def test_the_lines_of_another_writer_stay(start, display):
@@ -165,6 +165,19 @@ def test_a_wider_window_and_a_wrong_columns_variable_erase_nothing_above():
         show(3)
         text = finish(terminal)
     assert ("above 3\nstate 3" in text, "state 2" in text) == (True, False), text
+
+
+@pytest.mark.parametrize(
+    ("start", "kept"), [("sh -c '{}; true'", 0), ("{} & wait", 1)], ids=["wrapper", "background"]
+)
+def test_watch_redraws_under_a_wrapper_script_but_not_in_the_background(start, kept):
+    with window() as terminal:
+        terminal.tmux("set", "-g", "scroll-on-clear", "off", check=False)
+        terminal.press(start.format("sh display watch"), "Enter")
+        for state in (1, 2, 3, 4):
+            show(state)
+        text = finish(terminal)
+    assert min(1, text.count("state 2")) == kept, text
 
 
 @slow

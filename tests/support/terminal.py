@@ -55,7 +55,7 @@ def read_until_closed(screen):
 
 
 @contextlib.contextmanager
-def terminal(columns=80, *, shared=False, **variables):
+def terminal(columns=80, *, shared=False, background=False, **variables):
     """Unless it is `shared`, code in this process takes the terminal for its own."""
     screen, device = os.openpty()
     termios.tcsetwinsize(device, (24, columns))
@@ -71,6 +71,7 @@ def terminal(columns=80, *, shared=False, **variables):
             mock.patch.dict(os.environ, usual | variables),
             mock.patch.object(confirm, "_named", False),
             mock.patch.object(Ownership, "is_exclusive", return_value=not shared),
+            mock.patch.object(Ownership, "is_foreground", return_value=not background),
         ):
             yield shown
     finally:

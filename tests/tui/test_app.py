@@ -343,7 +343,7 @@ async def test_a_queue_shows_its_waiters_notes() -> None:
         cluster.hold(Lock("k", FIRST_TOKEN, waiters=[Waiter("1", "shop", note="order 17")]))
         async with run_dashboard(cluster) as top:
             await top.press("enter")
-            assert top.shows("shop: order 17")
+            assert any(" shop " in line and " order 17" in line for line in top.lines())
 
 
 async def test_scrolling_loads_a_thousand_waiters() -> None:
@@ -375,7 +375,7 @@ async def test_help_lists_the_keys_of_the_current_screen() -> None:
         async with run_dashboard(cluster, size=(100, 50)) as top:
             await top.press("question_mark")
             assert top.on(HelpScreen)
-            assert top.shows("Find keys, holders or notes")
+            assert top.shows("Find keys, holders, waiters or notes")
             assert top.shows("Switch between")
             assert top.shows("Revoke this lock, to free a stuck key (needs --admin)")
             assert top.shows("Time since the lock was granted")

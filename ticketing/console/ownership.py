@@ -1,7 +1,8 @@
-"""Tell whether this command has its terminal to itself. Only then may it erase what it has drawn.
+"""Tell whether this command has its terminal to itself. Only then may it erase its progress lines.
 
 Being in the foreground proves nothing: a script's `&`, `make -j` and a pipeline put several writers there. So the
 command must be the only process of the terminal, except for the shells that have handed it over and now wait.
+`--watch` asks for the whole screen, so the foreground is enough for it.
 """
 
 from __future__ import annotations
@@ -28,6 +29,13 @@ class Ownership:
         """The value of `suspensions` at the last look at the terminal's processes, and whether we were alone."""
         self.suspensions = 0
         """Grows whenever the command was stopped. The shell has then written below our last line."""
+
+    def is_foreground(self) -> bool:
+        """Return whether this command's job has the terminal now. Other processes of that job may write to it too."""
+        try:
+            return not self._suspending and os.tcgetpgrp(self._stream.fileno()) == os.getpgrp()
+        except OSError, ValueError:  # It is not our controlling terminal, or has hung up.
+            return False
 
     def is_exclusive(self) -> bool:
         """Return whether no other process can write to the terminal now. In doubt, return False."""

@@ -22,6 +22,7 @@ from ticketing.reports.models import (
     LockDetail,
     NodeStatus,
     PeerClock,
+    QueueEntries,
 )
 from ticketing.tui.query import Query
 from ticketing.units import MS
@@ -87,6 +88,8 @@ class LockList:
     scanned: bool = False
     """Whether the list was expensive, so that the next one must wait."""
     error: str = ""
+    queued: QueueEntries = field(default_factory=QueueEntries)
+    """The waiters that the filter finds."""
 
     def rows(self) -> list[Lock]:
         """Return one lock for each semaphore, shared lock and key set. A set shows the key with the most waiters."""

@@ -16,7 +16,7 @@ class Query:
     order: str = "queue"
     prefix: str = ""
     contains: str = ""
-    """The text of the filter. It finds keys, holders and notes in any case, and `*` stands for any characters."""
+    """The text of the filter. It finds keys, names, token names and notes in any case. `*` stands for any text."""
     after: str = ""
     """The last key of the previous page. Only the order by key has more than one page."""
     limit: int = 100
@@ -29,7 +29,7 @@ class Query:
     grouped: bool = True
     """Whether a key set, a semaphore and a shared lock each count once towards `limit`."""
     holder: str = ""
-    """Whole words of the holder's name."""
+    """Whole words of the name of a holder or a waiter."""
     clients: bool = False
     """Request the clients instead of locks."""
 

@@ -37,6 +37,8 @@ class DashboardState:
     key_width: int = 0
     holder_width: int = 0
     """The cells that the widest key and holder so far need. They never shrink, so the columns soon stand still."""
+    note_width: int = 0
+    """The same for the notes. The table has no such column until a lock has one."""
     piped: bool = False
     """Whether the text goes to a pipe, whose columns and words stay as released."""
 
@@ -54,6 +56,8 @@ class DashboardState:
             if lock.token:
                 holder = members_label(lock) or self.glyphs.safe(holder_name(lock))
                 self.holder_width = max(self.holder_width, width_of(holder))
+                if lock.note and not members_label(lock):
+                    self.note_width = max(self.note_width, width_of(self.glyphs.safe(lock.note)))
         if self.leader is not None:
             self.leader_seen_ns = self.leader.status_ns
         self.rates.add(self.leader)

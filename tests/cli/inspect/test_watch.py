@@ -42,10 +42,10 @@ def last_screen(shown):
 
 
 @pytest.mark.parametrize(
-    ("shared", "no_color", "cleared"), [(False, "", True), (False, "1", False), (True, "", False)]
+    ("background", "no_color", "cleared"), [(False, "", True), (False, "1", False), (True, "", False)]
 )
-def test_only_a_terminal_of_its_own_is_cleared(shared, no_color, cleared):
-    with terminal(shared=shared, NO_COLOR=no_color) as shown:
+def test_a_terminal_is_cleared_in_the_foreground_even_if_it_is_shared(background, no_color, cleared):
+    with terminal(shared=True, background=background, NO_COLOR=no_color) as shown:
         watch_once()
     assert ("\x1b" in shown.raw) is cleared
     assert shown.raw.startswith("\n" * 24) is cleared, "what the screen showed moves into the scrollback"

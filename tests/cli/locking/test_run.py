@@ -244,6 +244,13 @@ def test_revoked_lock_stops_the_named_job(ticketing):
         assert "the lock is lost: sent SIGTERM" in job.stderr.read()
 
 
+@pytest.mark.parametrize("options", [(), ("--extend", "--max-time", "1m")], ids=["plain", "kept"])
+def test_acquire_takes_a_name(ticketing, options):
+    token = ticketing.ok("acquire", "named", "--name", "nightly", *options)
+    assert "named is held by nightly " in ticketing.run("acquire", "named", "--wait", "0")[2]
+    ticketing.ok("release", "named", token)
+
+
 def test_lock_commands_work_in_a_client_only_install(ticketing):
     # -S hides site-packages. The nested acquire fails and must skip the holder lookup.
     bare = f"{sys.executable} -S -m ticketing"

@@ -44,6 +44,7 @@ ROUTES = {
     "GET /v1/history/usage": (READERS, 200),
     "GET /v1/history/gave-up": (READERS, 200),
     "GET /v1/history/events": (READERS, 200),
+    "GET /v1/waiters": (READERS, 200),
     "GET /v1/clients": (READERS, 200),
     "GET /v1/hot": (READERS, 200),
     "GET /v1/members": (READERS, 200),

@@ -99,6 +99,8 @@ def test_list_pages_prefixes_and_orders(on_loop: Run, tmp_path: Path) -> None:
         "/v1/history/gave-up?reverse=yes",
         "/v1/history/events?before=-1",
         "/v1/clients?limit=0",
+        "/v1/waiters?limit=0",
+        "/v1/waiters?order=age",
         "/v1/events?follow=no",
         "/v1/history?key=a&ago_s=-1",
         "/v1/hot?order=age",
@@ -407,7 +409,7 @@ def test_openmetrics_is_negotiated(on_loop: Run, tmp_path: Path) -> None:
 
 def test_histogram_bounds_have_exact_labels() -> None:
     assert metrics.BOUND_NAMES[:4] == ("0.000125", "0.00025", "0.0005", "0.001")
-    assert metrics.BOUND_NAMES[-1] == "131.072"
+    assert metrics.BOUND_NAMES[-1] == "67108.864"
 
 
 @pytest.mark.parametrize("order", ["key", "age", "lease_left", "queue"])

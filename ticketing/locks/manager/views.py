@@ -77,25 +77,26 @@ def queue_page(
                 waiter = waiter.behind
     queue: list[WaiterView] = []
     while waiter is not None and len(queue) < limit:
-        name, source, token_name = waiter.session.name, waiter.session.source, waiter.session.rights.name
-        keys = waiter.group.keys if waiter.group and not waiter.limit else ()
-        queue.append(
-            WaiterView(
-                waiter.owner,
-                name,
-                source,
-                waiter.read_ns,
-                waiter.due_ns,
-                waiter.began_ns,
-                waiter.lease,
-                keys,
-                token_name,
-                waiter.limit,
-                waiter.note,
-            )
-        )
+        queue.append(view_of(waiter))
         waiter = waiter.behind
     return QueuePage(tuple(queue), waiter is not None)
+
+
+def view_of(waiter: Waiter) -> WaiterView:
+    """Describe a queued request."""
+    return WaiterView(
+        waiter.owner,
+        waiter.session.name,
+        waiter.session.source,
+        waiter.read_ns,
+        waiter.due_ns,
+        waiter.began_ns,
+        waiter.lease,
+        waiter.group.keys if waiter.group and not waiter.limit else (),
+        waiter.session.rights.name,
+        waiter.limit,
+        waiter.note,
+    )
 
 
 def longest_candidates(waiters: WaitQueues, limit: int) -> list[ActiveKey]:

@@ -204,10 +204,12 @@ class LockSearch:
     def or_holder(
         self, matches: Callable[[bytes], object], *, notes: bool = False
     ) -> Callable[[bytes], object]:
-        """Widen a filter, so that a key also passes if the name of a holder does, or with `notes` its note."""
+        """Widen a filter, so that a key also passes if a holder's name does, or with `notes` its note or token name."""
 
         def matches_holder(held: LockRecord) -> object:
-            return matches(held.name.encode()) or (notes and matches(held.note.encode()))
+            return matches(held.name.encode()) or (
+                notes and (matches(held.note.encode()) or matches(held.token_name.encode()))
+            )
 
         def matches_either(key: bytes) -> object:
             index = require_member(self._local).state.table.held

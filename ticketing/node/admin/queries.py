@@ -6,19 +6,23 @@ listing, and this module describes them.
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
 import msgspec
 
+from ticketing.locks.manager.views import WaiterView, view_of
 from ticketing.locks.table.record import LockRecord
+from ticketing.locks.table.semaphore import Semaphore
 from ticketing.node.admin.client_list import REMOTES_MAX, list_clients
 from ticketing.node.admin.event_source import EventSource
 from ticketing.node.admin.lock_search import LockSearch, Page, Selection, any_grant
-from ticketing.node.admin.preconditions import require_leader, require_member
+from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
 from ticketing.node.admin.scans import Scan
 from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
+from ticketing.node.admin.waiter_search import WaiterSelection, longest_waiting
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
 from ticketing.node.membership.coordinator import Announced
@@ -32,6 +36,9 @@ from ticketing.raft.types import Member
 from ticketing.reports import models
 from ticketing.reports.audit import attribution
 from ticketing.units import MS, SECOND
+
+WAITERS_PER_SLICE = 200
+"""Describing a waiter and its key takes ten times as long as examining it."""
 
 
 @dataclass(eq=False)
@@ -77,27 +84,27 @@ class Queries:
             remotes = self._clients.sessions.remotes_of(held.name, REMOTES_MAX) if held.name else []
             lock = msgspec.structs.replace(self._lock(key, held, {}), remotes=tuple(remotes))
         page = manager.queue_page(key, after, limit)
-        waiters = tuple(
-            models.Waiter(
-                owner=str(waiter.owner),
-                name=waiter.name,
-                note=waiter.note or None,
-                token_name=waiter.token_name or None,
-                remote=waiter.source,
-                waited_ms=max(0, now_ns - waiter.began_ns) // MS,
-                wait_left_ms=max(0, waiter.due_ns - now_ns) // MS,
-                lease_s=waiter.lease,
-                keys=_set_keys(waiter.keys),
-                shared=waiter.limit == SHARED,
-                limit=waiter.limit if 0 < waiter.limit < SHARED else None,
-                renews=waiter.due_ns - waiter.since_ns >= WAIT_MAX * SECOND,
-            )
-            for waiter in page.queue
-        )
+        waiters = tuple(_waiter(waiter, now_ns) for waiter in page.queue)
         cursor = f"{page.queue[-1].since_ns}.{page.queue[-1].owner}" if page.more else None
+        waiting, shares = manager.waiting_for(key), _shares(semaphore)
         return as_json(
-            models.LockDetail(lock, waiters, manager.waiting_for(key), cursor, permits, self._blocked_by(key))
+            models.LockDetail(lock, waiters, waiting, cursor, permits, self._blocked_by(key), shares)
         )
+
+    def waiters(self, wanted: WaiterSelection, limit: int) -> Scan[dict[str, Any]]:
+        """List the matching waiters of all keys, longest wait first. This needs the leader."""
+        manager = require_leader(self._local, self._leadership).lock_manager
+        found = yield from longest_waiting(self._local, self._leadership, wanted, limit + 1)
+        rows = []
+        for number, (key, position, waiter) in enumerate(found[:limit], start=1):
+            if waiter.state is not None:  # It has not left since its slice.
+                lock = self._lock(key, any_grant(require_member(self._local).state.table, key), {})
+                described = _waiter(view_of(waiter), self._shell.elapsed_ns())
+                rows.append(as_json(models.QueueEntry(position, described, lock)))
+            if number % WAITERS_PER_SLICE == 0:
+                yield
+                require_same_term(self._local, self._leadership, manager)
+        return {"entries": rows, "more": len(found) > limit}
 
     def _blocked_by(self, key: bytes) -> str | None:
         leader = self._leadership.serving
@@ -224,6 +231,31 @@ class Queries:
     def clock(self) -> dict[str, Any]:
         """Return this node's view of all clocks."""
         return as_json(self._status.all_clocks())
+
+
+def _waiter(waiter: WaiterView, now_ns: int) -> models.Waiter:
+    return models.Waiter(
+        owner=str(waiter.owner),
+        name=waiter.name,
+        note=waiter.note or None,
+        token_name=waiter.token_name or None,
+        remote=waiter.source,
+        waited_ms=max(0, now_ns - waiter.began_ns) // MS,
+        wait_left_ms=max(0, waiter.due_ns - now_ns) // MS,
+        lease_s=waiter.lease,
+        keys=_set_keys(waiter.keys),
+        shared=waiter.limit == SHARED,
+        limit=waiter.limit if 0 < waiter.limit < SHARED else None,
+        renews=waiter.due_ns - waiter.since_ns >= WAIT_MAX * SECOND,
+    )
+
+
+def _shares(semaphore: Semaphore | None) -> tuple[models.PermitShare, ...]:
+    if semaphore is None or semaphore.limit == SHARED:
+        return ()
+    counts = Counter([permit.token_name for permit in semaphore.permits.values()])
+    ranked = sorted(counts.items(), key=lambda item: (-item[1], item[0]))
+    return tuple(models.PermitShare(name or None, permits) for name, permits in ranked)
 
 
 def _set_keys(keys: tuple[bytes, ...]) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""The routes that list, show and revoke locks, and report their clients and the hot keys."""
+"""The routes that list, show and revoke locks, and report their waiters, their clients and the hot keys."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from functools import partial
 from aiohttp import web
 
 from ticketing.node.admin.lock_search import Selection
+from ticketing.node.admin.waiter_search import WaiterSelection
 from ticketing.protocol.fields import TOKEN_LIMIT, key_problem
 from ticketing.reports.models import (
     CLIENTS_MAX,
@@ -49,7 +50,7 @@ class RevokeBody(CommandBody):
 
 
 class LockRoutes:
-    """The handlers of `/v1/locks`, `/v1/clients` and `/v1/hot`."""
+    """The handlers of `/v1/locks`, `/v1/waiters`, `/v1/clients` and `/v1/hot`."""
 
     def __init__(self, node: NodeApi, commands: CommandRunner, scans: ScanRunner) -> None:
         self._scans = scans
@@ -62,6 +63,7 @@ class LockRoutes:
         # aiohttp's default pattern excludes braces, which keys may contain.
         router.add_get("/v1/locks/{key:[^/]+}", self._show)
         router.add_post("/v1/locks/{key:[^/]+}/revoke", self._revoke)
+        router.add_get("/v1/waiters", self._waiters)
         router.add_get("/v1/clients", self._clients)
         router.add_get("/v1/hot", self._hot)
 
@@ -85,6 +87,12 @@ class LockRoutes:
                 await self._scans.finish(self._node.reports.first(order, wanted, limit), long=wanted.filtered)
             )
         return json_response(await self._scans.finish(self._node.reports.keys(wanted, after, limit)))
+
+    async def _waiters(self, request: web.Request) -> web.Response:
+        query = read_query(request, "prefix", "holder", "search", "limit")
+        matches = _search_filter(utf8("search", query["search"])) if query["search"] else None
+        wanted = WaiterSelection(utf8("prefix", query["prefix"]), _holder(query), matches)
+        return json_response(await self._scans.finish(self._node.reports.waiters(wanted, parse_limit(query))))
 
     async def _clients(self, request: web.Request) -> web.Response:
         query = read_query(request, "holder", "limit")

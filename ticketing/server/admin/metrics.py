@@ -85,7 +85,7 @@ METRICS = {
     "clock_round_trip_seconds": MetricSpec("Round-trip time to the peer", label="place"),
     "lock_events": MetricSpec("Outcomes of lock requests while this node led", "counter", "event"),
     "client_events": MetricSpec("Events on client sessions", "counter", "event"),
-    "wait_seconds": MetricSpec("Time from a request until its grant is proposed", "histogram"),
+    "wait_seconds": MetricSpec("Time from the start of a call until its grant is proposed", "histogram"),
     "hold_seconds": MetricSpec("Time from a grant until its end is proposed", "histogram"),
     "locks_held": MetricSpec("Held locks; a key set, a permit or a reader counts as one"),
     "key_sets_held": MetricSpec("Held key sets"),
@@ -95,9 +95,9 @@ METRICS = {
     "waiting": MetricSpec("Queued requests (leader only)"),
     "keys_waited_for": MetricSpec("Keys with a queue (leader only)"),
     "longest_queue": MetricSpec("Length of the longest queue (leader only)"),
-    "longest_wait_seconds": MetricSpec("Age of the oldest queued request (leader only)"),
+    "longest_wait_seconds": MetricSpec("Wait of the oldest queued call (leader only)"),
     "longest_limited_wait_seconds": MetricSpec(
-        "Age of the oldest queued request that asked to wait at most 254 s (leader only)"
+        "Wait of the oldest queued call that asked to wait at most 254 s (leader only)"
     ),
     "sessions": MetricSpec("Client sessions, open or unauthenticated", label="state"),
     "limit_used": MetricSpec("Use of a setting under limits (leader only, except sessions)", label="limit"),

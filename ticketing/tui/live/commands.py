@@ -31,8 +31,9 @@ def revoke(lock: Lock, glyphs: Glyphs) -> Command:
     else:
         what = "this whole key set" if lock.keys else "this lock"
     keys = ", ".join(map(glyphs.safe_key, lock.keys or (lock.key,)))
+    note = f"note   {glyphs.safe(lock.note)}\n" if lock.note else ""
     question = (
-        f"Revoke {what}?\nkey    {keys}\nholder {glyphs.safe(holder_name(lock))}\n"
+        f"Revoke {what}?\nkey    {keys}\nholder {glyphs.safe(holder_name(lock))}\n{note}"
         f"token  {glyphs.safe(lock.token)}\n\nThe holder is not notified. Only fencing stops its writes."
     )
     return Command(

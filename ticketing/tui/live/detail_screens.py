@@ -11,7 +11,7 @@ from textual.containers import VerticalScroll
 from textual.content import Content
 
 from ticketing.console.numbers import count, duration
-from ticketing.console.text import Cell, Tone
+from ticketing.console.text import Cell, Line, Tone
 from ticketing.reports.models import HOT_ORDERS, Lock
 from ticketing.tui.events import KeyHistory
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
@@ -32,9 +32,11 @@ from ticketing.tui.render.locks import (
     hot_header,
     hot_row,
     key_lines,
+    notes_of,
     permit_row,
     waiter_name,
     waiter_row,
+    with_notes,
 )
 from ticketing.tui.render.nodes import node_lines
 from ticketing.tui.render.summary import event_lines, health_line
@@ -81,10 +83,19 @@ class KeyScreen(_DetailScreen):
     def compose(self) -> ComposeResult:
         """Create the widgets."""
         glyphs = self.glyphs
-        header = partial(header_line, WAITER_COLUMNS, glyphs=glyphs)
+
+        def header(width: int) -> Line:
+            return header_line(
+                with_notes(WAITER_COLUMNS, notes_of(self._view().detail.waiters)), width, glyphs
+            )
+
+        def permit_header(width: int) -> Line:
+            return header_line(
+                with_notes(PERMIT_COLUMNS, notes_of(self._view().detail.permits)), width, glyphs
+            )
+
         yield Lines(glyphs, id="health")
         yield panel("Lock", Lines(glyphs, id="detail"))
-        permit_header = partial(header_line, PERMIT_COLUMNS, glyphs=glyphs)
         yield panel(
             "Holders (tab switches to the queue)",
             Rows(glyphs, permit_header, lambda lock: lock.slot, id="permits"),
@@ -121,7 +132,11 @@ class KeyScreen(_DetailScreen):
         permits.show(
             view.detail.permits,
             partial(
-                permit_row, self.glyphs, view.wall_ms, names=frozenset(map(holder_name, view.detail.permits))
+                permit_row,
+                self.glyphs,
+                view.wall_ms,
+                names=frozenset(map(holder_name, view.detail.permits)),
+                notes=notes_of(view.detail.permits),
             ),
         )
         if view.detail.permits and not permits.display:
@@ -129,7 +144,12 @@ class KeyScreen(_DetailScreen):
             self.set_focus(permits)
         self.query_one("#waiters", Rows).show(
             list(enumerate(view.detail.waiters, start=1)),
-            partial(waiter_row, self.glyphs, names=frozenset(map(waiter_name, view.detail.waiters))),
+            partial(
+                waiter_row,
+                self.glyphs,
+                names=frozenset(map(waiter_name, view.detail.waiters)),
+                notes=notes_of(view.detail.waiters),
+            ),
         )
         history = self.query_one("#history", Lines)
         history.display = self.size.height >= HISTORY_HEIGHT_MIN
@@ -250,7 +270,7 @@ class ClientsScreen(_DetailScreen):
         rows.show(clients, partial(client_row, self.glyphs, frozenset(client.name for client in clients)))
 
     def on_rows_chosen(self, message: Rows.Chosen) -> None:
-        """Show a client's locks on the main screen."""
+        """Show a client's locks and waiters on the main screen."""
         if not message.row.name:
             self.notify("these clients sent no name, so their locks cannot be selected")
         elif self.is_active:

@@ -11,7 +11,7 @@ from textual.containers import VerticalScroll
 from textual.content import Content
 from textual.widgets import Input, Static
 
-from ticketing.reports.models import Lock
+from ticketing.reports.models import Lock, QueueEntries, QueueEntry
 from ticketing.tui.events import most_notable
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.detail_screens import ClientsScreen, HotScreen, KeyScreen, NodeScreen
@@ -24,9 +24,14 @@ from ticketing.tui.render import legends
 from ticketing.tui.render.layout import HEIGHT_MIN, WIDTH_MIN, border_lines, panel_heights
 from ticketing.tui.render.locks import ORDERS, lock_header, lock_row, locks_title, no_locks_lines
 from ticketing.tui.render.nodes import node_header, node_row
+from ticketing.tui.render.queued import queued_header, queued_row, queued_title
 from ticketing.tui.render.summary import event_lines, health_line, notices, problems, rate_lines, totals_line
 
 FILTER_CHARS_MAX = 128
+
+
+def _identity(entry: QueueEntry) -> object:
+    return entry.lock.key, entry.waiter.owner
 
 
 class MainScreen(DashboardScreen):
@@ -41,7 +46,7 @@ class MainScreen(DashboardScreen):
             "filter",
             "Filter",
             priority=True,
-            tooltip="Find keys, holders or notes; * matches any text",
+            tooltip="Find keys, holders, waiters or notes; * matches any text",
         ),
         Binding("s", "next_order", "Sort", tooltip="Change the sort order"),
         Binding("h", "hot", "Hot", tooltip="Show the hottest keys"),
@@ -53,7 +58,7 @@ class MainScreen(DashboardScreen):
         Binding("right_square_bracket", "next_page", "Next page (when sorted by key)", show=False),
         Binding("left_square_bracket", "first_page", "First page", show=False),
         Binding("escape", "back", "Close or clear the filter", show=False),
-        Binding("tab", "app.focus_next", "Panel", tooltip="Switch between locks and nodes"),
+        Binding("tab", "app.focus_next", "Panel", tooltip="Switch between locks, waiters and nodes"),
         *LOCK_BINDINGS,
         *NODE_BINDINGS,
     ]
@@ -69,10 +74,11 @@ class MainScreen(DashboardScreen):
         )
         yield panel("Activity", Lines(glyphs, id="rates"))
         yield Input(
-            placeholder="part of a key or holder (enter applies, esc cancels)",
+            placeholder="part of a key, name or note (enter applies, esc cancels)",
             max_length=FILTER_CHARS_MAX,
             select_on_focus=False,
         )
+        yield panel("Waiters", Rows(glyphs, partial(queued_header, self.state), _identity, id="queued"))
         yield panel(
             "Locks", Rows(glyphs, partial(lock_header, self.state), lambda lock: lock.key, id="locks")
         )
@@ -85,12 +91,14 @@ class MainScreen(DashboardScreen):
 
     def selected_lock(self) -> Lock | None:
         """Return the lock under the cursor. The row of a semaphore or of readers stands for no single grant."""
+        if self.query_one("#queued", Rows).has_focus:
+            return None
         lock: Lock | None = self._locks.row
         return Lock(lock.key) if lock and (lock.limit or lock.shared) else lock
 
     def action_revoke(self) -> None:
         """Revoke the selected lock, or say how to choose one of several holders."""
-        if self.state.admin and self.selected_lock() is not self._locks.row:
+        if self.state.admin and self.selected_lock() not in (None, self._locks.row):
             self.notify("this key has permits or readers: press enter and select one")
         super().action_revoke()
 
@@ -120,7 +128,10 @@ class MainScreen(DashboardScreen):
             return
         found = problems(self.state, snapshot, width - 1)  # One cell is for the scrollbar.
         found += notices(state, snapshot, width - 1)
-        heights = self._lay_out(len(snapshot.cluster.nodes), [len(problem) for problem in found])
+        queued = snapshot.locks.queued if snapshot.locks.query.page == state.query.page else QueueEntries()
+        heights = self._lay_out(
+            len(snapshot.cluster.nodes), [len(problem) for problem in found], len(queued.entries)
+        )
         border = border_lines(height)
         self.query_one("#problems Lines", Lines).show([line for problem in found for line in problem])
         self.query_one("#nodes", Rows).show(
@@ -135,9 +146,20 @@ class MainScreen(DashboardScreen):
         self._locks.border_title = Content(locks_title(state, snapshot))
         self._locks.when_empty = no_locks_lines(state, snapshot, width - 2)
         self._locks.show(snapshot.locks.rows(), partial(lock_row, state, snapshot.locks.wall_ms))
+        self._show_waiters(queued)
 
-    def _lay_out(self, nodes: int, problem_lines: list[int]) -> dict[str, int]:
-        heights = panel_heights(self.app.size.height, nodes, problem_lines)
+    def _show_waiters(self, queued: QueueEntries) -> None:
+        rows = self.query_one("#queued", Rows)
+        appeared = queued.entries and not rows.rows
+        rows.border_title = Content(queued_title(queued))
+        rows.show(queued.entries, partial(queued_row, self.glyphs, queued.entries))
+        if rows.has_focus and not rows.display:
+            self.set_focus(self._locks)
+        elif appeared and rows.display and self._locks.has_focus and not self._locks.rows:
+            self.set_focus(rows)
+
+    def _lay_out(self, nodes: int, problem_lines: list[int], waiters: int) -> dict[str, int]:
+        heights = panel_heights(self.app.size.height, nodes, problem_lines, waiters)
         for name, lines in heights.items():
             widget = self.query_one(f"#{name}")
             widget.display = lines > 0
@@ -159,8 +181,8 @@ class MainScreen(DashboardScreen):
         self.change_query(limit=rows_for(self._locks.cursor + self.size.height))
 
     def on_rows_chosen(self, message: Rows.Chosen) -> None:
-        """Open a key or a node."""
-        row = message.row
+        """Open a key, a waiter's key or a node."""
+        row = message.row.lock if isinstance(message.row, QueueEntry) else message.row
         if self.is_active:
             self.app.push_screen(
                 KeyScreen(self.state, row.key) if isinstance(row, Lock) else NodeScreen(self.state, row.name)

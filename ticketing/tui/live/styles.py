@@ -11,7 +11,7 @@ Screen { overflow: hidden; layers: base cover; }
 VerticalScroll { scrollbar-size-vertical: 1; }
 KeyBar { height: 1; dock: bottom; background: $panel; }
 Input, Input:focus { height: 1; border: none; padding: 0; background: $panel; }
-MainScreen Input, #problems, #permits, #usage { display: none; }
+MainScreen Input, #problems, #permits, #queued, #usage { display: none; }
 #small { display: none; layer: cover; dock: top; height: 100%; background: $background; }
 .panel { border: round $foreground 40%; border-title-color: $foreground; border-title-style: bold; }
 .panel:focus { border: round $primary; }

@@ -18,6 +18,8 @@ MAIN: Legend = {
         **_GRANT,
         "WAITERS": "Requests in the key's queue",
         "MAX WAIT": "How long the first of them has waited",
+        "NOTE": "What the caller attached, such as its pipeline",
+        "POSITION": "Where a waiter that / has found stands in its key's queue",
         "!": "May be stuck: held longer than its lease, and others wait",
     },
     "Nodes": {
@@ -40,8 +42,8 @@ MAIN: Legend = {
 
 KEY: Legend = {
     "Queue": {
-        "WAITED": "Time since the request joined the queue",
-        "TIMEOUT IN": "Time until it gives up; none for a long or unlimited wait",
+        "WAITED": "Time since the call began",
+        "TIMEOUT IN": "Time until it gives up; unknown with over 255 s left",
         "LEASE": "The lease that it asks for",
         "OWNER": "The request's id",
     },
@@ -59,7 +61,7 @@ HOT: Legend = {
         "GRANTS": "Grants that ended",
         "PER S": "Those grants per second",
         "WAITED": "The sum of the callers' waits",
-        "TIMEOUTS": "Requests that gave up waiting",
+        "TIMEOUTS": "Calls that timed out",
         "REFUSED": "Requests refused as busy or in a rush",
         "WAITERS": "Requests in the queue now",
     }

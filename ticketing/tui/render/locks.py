@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
 
 from ticketing.admin.keys import with_token_name
+from ticketing.admin.waiters import UNKNOWN_TIMEOUT, shares_text
 from ticketing.advice import cmd
 from ticketing.console.numbers import bar, count, duration
-from ticketing.console.text import Cell, Glyphs, Line, Tone, wrap
+from ticketing.console.text import Cell, Glyphs, Line, Tone, width_of, wrap
 from ticketing.reports.models import Client, HotKey, Lock, Waiter
 from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name, key_label, members_label
 from ticketing.tui.render.columns import Column, column_widths, header_line, joined_row_line, row_line, spaced
@@ -17,8 +19,11 @@ from ticketing.tui.state import DashboardState
 BAR_WIDTH = 8
 LEASE_WARNING = 0.2
 """A lock is highlighted when less than this fraction of its lease remains."""
+NAME_WIDTH_MIN = 12
 NAME_WIDTH_MAX = 60
 """A longer key or holder displaces no further columns."""
+NOTE_WIDTH_MIN = 24
+"""A table of waiters or permits drops other columns to show this much of a note."""
 
 LOCK_COLUMNS = (
     Column("KEY", 23, grow=3, cut_middle=True),
@@ -91,7 +96,7 @@ def locks_title(state: DashboardState, snapshot: Snapshot) -> str:
         parts.append(f"{count(len(listed.rows()))}{total} shown")
         if snapshot.stuck and not state.piped:
             parts.append(f"{count(len(snapshot.stuck))} may be stuck (!)")
-        if query.contains and not listed.locks:
+        if query.contains and not (listed.locks or listed.queued.entries):
             parts.append("enter opens this key")
         if listed.searched:
             parts.append(f"only {count(listed.searched)} searched")
@@ -107,7 +112,34 @@ def lock_columns(state: DashboardState, width: int) -> tuple[Column, ...]:
     if state.piped:
         return LOCK_COLUMNS
     held_width = len("! 59m59s" if state.snapshot and state.snapshot.stuck else "59m59s")
-    return _fitted_columns(state.key_width, state.holder_width, held_width, width)
+    columns = _fitted_columns(state.key_width, state.holder_width, held_width, width)
+    if not state.note_width:
+        return columns
+    return _with_lock_notes(columns, state.note_width, ORDERS[state.query.order][1], width)
+
+
+@lru_cache(maxsize=8)
+def _with_lock_notes(
+    columns: tuple[Column, ...], note_width: int, sorted_by: str, width: int
+) -> tuple[Column, ...]:
+    """Make room for the notes: drop the minor columns and the lease, and then cut the key and the holder."""
+    note = _note_column(note_width)
+    key, holder, *others = columns
+    if column_widths((*columns, note), width).keys() >= {note, *columns} - {
+        each for each in others if each.title in _MINOR_COLUMNS
+    }:
+        return (*columns, note)
+    numbers = [
+        each
+        for each in others
+        if each.title not in _MINOR_COLUMNS and (each.title != "LEFT" or sorted_by == "LEFT")
+    ]
+    return (
+        key._replace(min_width=min(key.min_width, 16), max_width=min(key.max_width, max(key.min_width, 22))),
+        holder._replace(min_width=min(holder.min_width, 12)),
+        *numbers,
+        note._replace(min_width=min(note.min_width, 17), rank=2),
+    )
 
 
 @lru_cache(maxsize=8)
@@ -159,9 +191,10 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
     glyphs, left, members = state.glyphs, _lease_fraction(lock), members_label(lock)
     columns = lock_columns(state, width)
     changed = Tone.CHANGED if lock.identity in state.handed_over else None
-    names = frozenset(map(holder_name, state.snapshot.locks.locks if state.snapshot else ()))
+    listed = state.snapshot.locks.locks if state.snapshot else ()
+    names, note = frozenset(map(holder_name, listed)), "" if members else lock.note or ""
     holder = (
-        _name(holder_name(lock), names, columns, width, glyphs)
+        shortened("HOLDER", holder_name(lock), names, columns, width, glyphs)
         if lock.token
         else glyphs.safe(holder_name(lock))
     )
@@ -181,10 +214,12 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
         "LEASE": Cell(draw_bar(left, BAR_WIDTH, glyphs), expiring or Tone.BAR),
         "WAITERS": Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
         "MAX WAIT": Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
+        "NOTE": Cell(note and shortened("NOTE", note, notes_of(listed), columns, width, glyphs)),
     }
     cells = [by_title[column.title] for column in columns]
     if lock.blocked_by:  # A free key has no holder or lease, so the blocking key gets their columns.
-        return joined_row_line(columns, cells, width, glyphs, columns[1:-2])
+        titles = [column.title for column in columns]
+        return joined_row_line(columns, cells, width, glyphs, columns[1 : titles.index("WAITERS")])
     return row_line(columns, cells, width, glyphs)
 
 
@@ -210,7 +245,7 @@ def hot_row(glyphs: Glyphs, window_s: float, hot: HotKey, width: int) -> Line:
 def client_row(glyphs: Glyphs, names: frozenset[str], client: Client, width: int) -> Line:
     """Return one client's row. `names` are those of all rows."""
     cells = [
-        Cell(_name(client.name, names, CLIENT_COLUMNS, width, glyphs), Tone.NAME),
+        Cell(shortened("CLIENT", client.name, names, CLIENT_COLUMNS, width, glyphs), Tone.NAME),
         Cell(glyphs.safe(client.address), Tone.DIM if client.sessions else Tone.WARN),
         Cell(glyphs.safe(client.token_name)),
         Cell(count(client.locks)),
@@ -219,13 +254,34 @@ def client_row(glyphs: Glyphs, names: frozenset[str], client: Client, width: int
     return row_line(CLIENT_COLUMNS, cells, width, glyphs)
 
 
-def _name(name: str, names: frozenset[str], columns: tuple[Column, ...], width: int, glyphs: Glyphs) -> str:
-    column = next(column for column in columns if column.title in ("HOLDER", "CLIENT"))
-    return glyphs.safe(
-        shorten(
-            name, names, column_widths(columns, width).get(column, width) - column.indent, glyphs.ellipsis
-        )
-    )
+def shortened(
+    title: str, text: str, others: frozenset[str], columns: tuple[Column, ...], width: int, glyphs: Glyphs
+) -> str:
+    """Fit a name or a note into the column `title`, and keep the words in which it differs from the `others`."""
+    column = next((column for column in columns if column.title == title), None)
+    if column is None or (title == "NOTE" and not text):
+        return ""
+    room = column_widths(columns, width).get(column, width) - column.indent
+    if title == "NOTE":  # Its last word is usually the number of a pipeline or an order.
+        others = (others | {text[:-1]}) - {""}
+    return glyphs.safe(shorten(text, others, room, glyphs.ellipsis))
+
+
+def _client_cell(
+    title: str,
+    name: str,
+    kind: str,
+    names: frozenset[str],
+    columns: tuple[Column, ...],
+    width: int,
+    glyphs: Glyphs,
+) -> Cell:
+    """Return a name that is followed by the `kind` of its request, unless that would leave too little of it."""
+    column = next(column for column in columns if column.title == title)
+    room = column_widths(columns, width).get(column, width) - column.indent - len(kind)
+    if room < min(width_of(name), NAME_WIDTH_MIN):
+        room, kind = room + len(kind), ""
+    return Cell(glyphs.safe(shorten(name, names, room, glyphs.ellipsis)) + kind)
 
 
 def waiter_name(waiter: Waiter) -> str:
@@ -233,45 +289,74 @@ def waiter_name(waiter: Waiter) -> str:
     return with_token_name(waiter.name or "", waiter.token_name)
 
 
+def notes_of(rows: Iterable[Lock | Waiter]) -> frozenset[str]:
+    """Return the notes of a table's rows."""
+    return frozenset(row.note for row in rows if row.note)
+
+
+def with_notes(columns: tuple[Column, ...], notes: frozenset[str]) -> tuple[Column, ...]:
+    """Add a column for `notes` if there are any. A note names the job, so the minor columns go first."""
+    if not notes:
+        return columns
+    ranked = (each._replace(rank=each.rank + 1) if each.title in _MINOR_COLUMNS else each for each in columns)
+    return (*ranked, _note_column(max(map(width_of, notes))))
+
+
+def _note_column(note_width: int) -> Column:
+    note_width = max(len("NOTE"), note_width)
+    return Column(
+        "NOTE", 1 + min(note_width, NOTE_WIDTH_MIN), rank=1, grow=3, max_width=1 + note_width, indent=1
+    )
+
+
 def permit_row(
-    glyphs: Glyphs, wall_ms: float | None, permit: Lock, width: int, names: frozenset[str] = frozenset()
+    glyphs: Glyphs,
+    wall_ms: float | None,
+    permit: Lock,
+    width: int,
+    names: frozenset[str] = frozenset(),
+    notes: frozenset[str] = frozenset(),
 ) -> Line:
-    """Return the row for one permit of a semaphore, or one reader."""
+    """Return the row for one permit of a semaphore, or one reader. `names` and `notes` are those of all rows."""
+    columns = with_notes(PERMIT_COLUMNS, notes)
+    own_limit = f" (limit {permit.own_limit})" if permit.own_limit else ""
     cells = [
         Cell(count(permit.slot), Tone.NAME),
-        Cell(
-            _name(holder_name(permit), names, PERMIT_COLUMNS, width, glyphs)
-            + (f" (limit {permit.own_limit})" if permit.own_limit else "")
-            + (f": {glyphs.safe(permit.note)}" if permit.note else "")
-        ),
+        _client_cell("HOLDER", holder_name(permit), own_limit, names, columns, width, glyphs),
         Cell(glyphs.safe(permit.token), Tone.DIM),
         Cell(duration(held_ms(permit, wall_ms))),
         Cell(duration(permit.lease_left_ms)),
         Cell(_thin_bar(_lease_fraction(permit), BAR_WIDTH, glyphs), Tone.BAR),
+        Cell(shortened("NOTE", permit.note or "", notes, columns, width, glyphs)),
     ]
-    return row_line(PERMIT_COLUMNS, cells, width, glyphs)
+    return row_line(columns, cells[: len(columns)], width, glyphs)
 
 
 def waiter_row(
-    glyphs: Glyphs, entry: tuple[int, Waiter], width: int, names: frozenset[str] = frozenset()
+    glyphs: Glyphs,
+    entry: tuple[int, Waiter],
+    width: int,
+    names: frozenset[str] = frozenset(),
+    notes: frozenset[str] = frozenset(),
 ) -> Line:
-    """Return the row for a queue position and its waiter."""
+    """Return the row for a queue position and its waiter. `names` and `notes` are those of all rows."""
     position, waiter = entry
-    client = _name(waiter_name(waiter), names, WAITER_COLUMNS, width, glyphs)
+    columns = with_notes(WAITER_COLUMNS, notes)
     cells = [
         Cell(str(position), Tone.DIM),
-        Cell(client + _kind(waiter) + (f": {glyphs.safe(waiter.note)}" if waiter.note else "")),
+        _client_cell("CLIENT", waiter_name(waiter), _kind(waiter), names, columns, width, glyphs),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
-        Cell("none", Tone.DIM)
+        Cell(UNKNOWN_TIMEOUT, Tone.DIM)
         if waiter.renews
         else Cell(
             duration(waiter.wait_left_ms), Tone.WARN if (waiter.wait_left_ms or 0) < 1_000 else Tone.PLAIN
         ),
         Cell(duration(waiter.lease_s and waiter.lease_s * 1_000)),
         Cell(glyphs.safe(waiter.owner), Tone.DIM),
+        Cell(shortened("NOTE", waiter.note or "", notes, columns, width, glyphs)),
     ]
-    return row_line(WAITER_COLUMNS, cells, width, glyphs)
+    return row_line(columns, cells[: len(columns)], width, glyphs)
 
 
 def _kind(waiter: Waiter) -> str:
@@ -290,6 +375,8 @@ def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
     if view.taken_ns:
         if lock.limit:
             rows["permits"] = [Cell(f"{count(lock.in_use)} of {count(lock.limit)} in use", Tone.NAME)]
+            if shares := shares_text(detail.permits_by_token):
+                rows["permits"].append(Cell(f": {glyphs.safe(shares)}"))
         elif lock.shared:
             rows["readers"] = [Cell(count(lock.in_use), Tone.NAME)]
         else:
@@ -307,13 +394,13 @@ def key_lines(state: DashboardState, view: KeyView, width: int) -> list[Line]:
             Cell(f", held for {duration(held_ms(lock, view.wall_ms))}"),
             Cell(f", extended {lock.renewal}x" if lock.renewal else "", Tone.DIM),
         ]
-        if lock.note:
-            rows["note"] = [Cell(glyphs.safe(lock.note))]
     if view.error:
         age = f"data {duration(state.age_ms(view.taken_ns))} old: " if view.taken_ns else ""
         rows["error"] = [Cell(glyphs.safe(age + view.error), Tone.BAD)]
     key_set = wrap(Cell(", ".join(map(glyphs.safe_key, lock.keys))), width, Cell("key set ", Tone.DIM))
-    return [*([Cell(label.ljust(8), Tone.DIM), *cells] for label, cells in rows.items()), *key_set]
+    text = glyphs.safe(lock.note) if lock.note and not (lock.limit or lock.shared) else ""
+    note = wrap(Cell(text), width, Cell("note    ", Tone.DIM))
+    return [*([Cell(label.ljust(8), Tone.DIM), *cells] for label, cells in rows.items()), *note, *key_set]
 
 
 def _thin_bar(fraction: float | None, width: int, glyphs: Glyphs) -> str:

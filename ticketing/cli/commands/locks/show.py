@@ -13,6 +13,7 @@ import typer
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.admin.leader import LeaderClient, key_path
 from ticketing.admin.listing import fetch_pages
+from ticketing.admin.waiters import UNKNOWN_TIMEOUT, shares_text
 from ticketing.cli.arguments import client_access, parse_key
 from ticketing.cli.commands.locks.options import (
     LIMIT_HELP,
@@ -21,6 +22,7 @@ from ticketing.cli.commands.locks.options import (
     parse_limit,
 )
 from ticketing.cli.commands.locks.text import (
+    NOTE_WIDTH,
     TRUNCATED,
     describe,
     held_ms,
@@ -77,6 +79,7 @@ def show(
 ) -> Result:
     """Show one lock or semaphore and its queue.
 
+    WAITED counts from the start of a call. TIMEOUT IN is unknown while a call has over 255 s left.
     Without an admin.toml it uses client.toml, and shows up to 64 holders and only the number of waiters.
     Exits with 10 if the key has no holder and no waiters.
     """
@@ -124,6 +127,7 @@ def _fetch_detail(leader: LeaderClient, key: str, limit: int) -> dict[str, Any]:
         "waiters": waiters,
         "waiting": pages[-1].get("waiting") or 0,
         "blocked_by": pages[-1].get("blocked_by"),
+        **({"permits_by_token": shares} if (shares := objects(pages[0].get("permits_by_token"))) else {}),
     }
 
 
@@ -210,6 +214,8 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
         yield from _permit_table(detail.permits)
         if more_permits(detail):
             yield Note(f"only the first {len(detail.permits)} holders are listed")
+        if shares := shares_text(detail.permits_by_token):
+            yield Note(f"permits by token name: {printable(shares)}")
     else:
         yield (describe(found["key"], lock))
         if lock.note:
@@ -230,6 +236,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
                 "LEASE",
                 "KEY SET" if any(w.keys for w in detail.waiters) else "",
                 "TYPE" if any(w.shared or w.limit for w in detail.waiters) else "",
+                "NOTE" if any(w.note for w in detail.waiters) else "",
             ),
             [
                 (
@@ -237,10 +244,11 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
                     with_token_name(text(waiter.name), waiter.token_name),
                     text(waiter.remote),
                     seconds(waiter.waited_ms),
-                    "none" if waiter.renews else seconds(waiter.wait_left_ms),
+                    UNKNOWN_TIMEOUT if waiter.renews else seconds(waiter.wait_left_ms),
                     cell(waiter.lease_s, "{} s"),
                     ", ".join(map(display_key, waiter.keys)),
                     _kind(waiter),
+                    printable(waiter.note or ""),
                 )
                 for position, waiter in enumerate(detail.waiters, start=1)
             ],
@@ -257,6 +265,8 @@ def _page(key: str, detail: LockDetail, *, lists_waiters: bool) -> Page:
     yield Item(Cell(""), [Cell(display_key(key), Tone.NAME), Cell(f" is {_state(detail)}.")])
     lock = detail.lock
     if lock is not None and (lock.limit or lock.shared):
+        if shares := shares_text(detail.permits_by_token):
+            yield Facts([("By token name", Cell(printable(shares)))])
         yield ""
         yield _permit_block(detail.permits)
         if more_permits(detail):
@@ -291,7 +301,7 @@ def _permit_block(permits: Sequence[Lock]) -> Table:
             Column("HELD", 2, right=True),
             Column("LEFT", right=True),
             Column("OWN LIMIT", 3, right=True),
-            Column("NOTE", 1, cut_to=12),
+            Column("NOTE", 1, cut_to=NOTE_WIDTH, wraps=True),
         ),
         [
             (
@@ -318,8 +328,8 @@ def _queue_block(waiters: Sequence[Waiter]) -> Table:
             Column("TIMEOUT IN", right=True),
             Column("LEASE", WIDE, right=True),
             Column("KEY SET", 2, cut_to=12),
-            Column("TYPE", 1),
-            Column("NOTE", 3, cut_to=12),
+            Column("TYPE", 3),
+            Column("NOTE", 1, cut_to=NOTE_WIDTH, wraps=True),
         ),
         [
             (
@@ -327,7 +337,7 @@ def _queue_block(waiters: Sequence[Waiter]) -> Table:
                 with_token_name(text(waiter.name), waiter.token_name),
                 text(waiter.remote),
                 duration(waiter.waited_ms),
-                "none" if waiter.renews else duration(waiter.wait_left_ms),
+                UNKNOWN_TIMEOUT if waiter.renews else duration(waiter.wait_left_ms),
                 lease_of(waiter.lease_s),
                 ", ".join(map(display_key, waiter.keys)),
                 _kind(waiter),

@@ -18,13 +18,17 @@ from ticketing.console.page.blocks import (
 )
 from ticketing.console.result import Lines, table
 from ticketing.console.text import Cell, Tone
+from ticketing.console.words import counted
 from ticketing.reports.models import (
     Lock,
     LockDetail,
+    QueueEntry,
 )
 
 TRUNCATED = "the list is truncated; raise --limit to see more"
 NAME_HINT = "--holder matches whole words; " + cmd.CLIENTS + " lists the names"
+NOTE_WIDTH = 14
+"""A note wraps at no less than this. It often ends in the number of a pipeline, so it is never cut."""
 
 
 def used_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> Lines:
@@ -54,19 +58,20 @@ def lock_table(rows: Sequence[Lock], *, with_age: bool) -> Lines:
     )
 
 
-def lock_block(rows: Sequence[Lock]) -> Table:
-    """Return the terminal's form of `lock_table`."""
+def lock_block(rows: Sequence[Lock], *, by_lease: bool = False) -> Table:
+    """Return the terminal's form of `lock_table`. Notes displace the lease, unless the rows are sorted `by_lease`."""
+    noted = any(lock.note for lock in rows)
     return Table(
         (
-            Column("KEY", cut_to=22),
-            Column("TOKEN", 3),
+            Column("KEY", cut_to=18 if noted else 22),
+            Column("TOKEN", 4),
             Column("HOLDER", cut_to=14),
             Column("HELD", right=True),
-            Column("LEFT", right=True),
+            Column("LEFT", 3 if noted and not by_lease else 0, right=True),
             Column("LEASE", WIDE, right=True),
             Column("WAITERS", right=True),
-            Column("TYPE", 1, cut_to=12, wraps=True),
-            Column("NOTE", 2, cut_to=12),
+            Column("TYPE", 1, cut_to=8 if noted else 12, wraps=True),
+            Column("NOTE", 2, cut_to=NOTE_WIDTH, wraps=True),
         ),
         [
             (
@@ -85,6 +90,57 @@ def lock_block(rows: Sequence[Lock]) -> Table:
             for lock in rows
         ],
     )
+
+
+def waiter_block(entries: Sequence[QueueEntry]) -> Table:
+    """Return a table of waiters, each with what it waits for."""
+    return Table(
+        (
+            Column("KEY", cut_to=12),
+            Column("POSITION", right=True),
+            Column("WAITED", right=True),
+            Column("HELD BY", cut_to=14, wraps=True),
+            Column("CLIENT", cut_to=12),
+            Column("NOTE", cut_to=NOTE_WIDTH, wraps=True),
+        ),
+        [
+            (
+                display_key(entry.lock.key),
+                f"{entry.position} of {count(entry.lock.waiting)}",
+                duration(entry.waiter.waited_ms),
+                _held_by(entry.lock),
+                with_token_name(text(entry.waiter.name), entry.waiter.token_name),
+                printable(entry.waiter.note or ""),
+            )
+            for entry in entries
+        ],
+    )
+
+
+def waiter_sentence(entry: QueueEntry) -> str:
+    """Say who waits for which key, and behind whom."""
+    waiter, lock = entry.waiter, entry.lock
+    client = with_token_name(text(waiter.name or "an unnamed client"), waiter.token_name) + _noted(
+        waiter.note
+    )
+    return (
+        f"{client} has waited {seconds(waiter.waited_ms)} for {display_key(lock.key)},"
+        f" at position {entry.position} of {lock.waiting}; held by: {_held_by(lock)}"
+    )
+
+
+def _held_by(lock: Lock) -> str:
+    if lock.shared:
+        return counted(lock.in_use or 0, "reader")
+    if lock.limit:
+        return f"{lock.in_use} of {lock.limit} permits"
+    if lock.token:
+        return holder_of(lock) + _noted(lock.note)
+    return f"nobody, blocked by {display_key(lock.blocked_by)}" if lock.blocked_by else "nobody"
+
+
+def _noted(note: str | None) -> str:
+    return f" ({printable(note)})" if note else ""
 
 
 def holder_of(lock: Lock) -> str:
