@@ -155,7 +155,7 @@ async def test_a_reserved_key_names_the_key_that_blocks_it(cluster, broker, lock
     assert "blocked by row/1" in locks("list row/2 --sort queue")
     shown = locks("show row/2")
     assert "row/2 is free, but reserved for a request that is blocked by row/1" in shown
-    assert " none " in shown
+    assert " unknown " in shown
     assert "AGE" in locks("list --sort age").splitlines()[0]
     await held.release()
     await (await waiting).release()
