@@ -6,6 +6,7 @@ import json
 import math
 import sqlite3
 import time
+from itertools import batched
 from random import Random
 
 import pytest
@@ -37,7 +38,7 @@ async def run_jobs(broker, key, permits, on_grant=lambda _number: None):
             granted_s = time.monotonic()
             on_grant(number)
             await asyncio.sleep(hold_s)
-            holds_ms.append(1_000 * (time.monotonic() - granted_s))
+        holds_ms.append(1_000 * (time.monotonic() - granted_s))  # The cluster has confirmed the release.
         waits_ms.append(1_000 * (granted_s - asked_s))
 
     # Each burst leaves a queue, also with four permits.
@@ -67,7 +68,7 @@ async def test_figures_match_the_clients_records_through_a_crash_of_the_leader(c
     print("waits", shown(row, "wait"), spread(waits_ms), "holds", shown(row, "hold"), spread(holds_ms))
     assert (row["grants"], row["unknown_waits"], row["gave_up"], row["limit"]) == (JOBS, 0, 0, 3)
     assert shown(row, "wait") == pytest.approx(spread(waits_ms), rel=0.05, abs=50)
-    assert shown(row, "hold")[0] == pytest.approx(spread(holds_ms)[0], rel=0.05, abs=50)
+    assert shown(row, "hold") == pytest.approx(spread(holds_ms), rel=0.05, abs=50)
 
 
 async def test_estimate_for_four_permits_matches_a_real_run(cluster):
@@ -85,8 +86,8 @@ async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previ
     cluster.start()
     node = await cluster.leader()
 
-    async def queue(grants):
-        """Let one call give up and one wait, and then take many more grants."""
+    async def queue():
+        """Let one call give up, and one wait."""
         async with (
             TicketBroker(cluster.addresses, token=cluster.token) as broker,
             TicketBroker(cluster.addresses, token=cluster.token) as other,
@@ -98,10 +99,6 @@ async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previ
             await until_queued(cluster, "pool", 1)
             await held.release()
             await (await waiting).release()
-            for number in range(grants):
-                async with broker.lock("plain"):
-                    if number % 100 == 0:  # A search makes the node write, and only small blocks are merged.
-                        await node.admin_request("GET", "/v1/history?limit=1")
 
     def stored(query):
         with contextlib.closing(sqlite3.connect(next(cluster.folder.rglob("grants-2.sqlite3")))) as db:
@@ -109,21 +106,25 @@ async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previ
 
     export = "history --prefix p -o jsonl"
     orphans = "SELECT count(*) FROM waits WHERE id NOT IN (SELECT id FROM blocks)"
-    # 1.10 merges the blocks of 2.0 only if it adds many grants to their span.
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
-        while True:
-            async with broker.lock("skipped") as ticket:
-                if ticket.token % SPAN_TOKENS < SPAN_TOKENS // 2:
-                    break
-    await queue(3)
-    before = await locks(cluster, export)
-    assert [row["limit"] for row in before if row["waited_ms"] is not None] == [1, 1, None, None, None]
+        # 1.10 merges the blocks of 2.0 if it adds many small ones to their span. A search makes it write one.
+        while (skipped := await broker.acquire("skipped", 30, 30, 0)).token % SPAN_TOKENS > SPAN_TOKENS // 2:
+            await skipped.release()
+        await skipped.release()
+        await queue()
+        tickets = [await broker.acquire(f"plain/{number}", 30, 250, 0) for number in range(600)]
+        before = await locks(cluster, export)
+        assert [row["limit"] for row in before if row["waited_ms"] is not None] == [1, 1] + [None] * 600
 
-    await restart(node, previous)
-    await cluster.leader()
-    await queue(600)
+        await restart(node, previous)
+        await cluster.leader()
+        for some in batched(tickets, 100, strict=True):
+            assert all([await ticket.release() for ticket in some])
+            await node.admin_request("GET", "/v1/history?limit=1")
+    await queue()
     old = await locks(cluster, export, program=previous)
-    assert old[:5] == [{name: row[name] for name in old[0]} for row in before]
+    assert old[:2] == [{name: row[name] for name in old[0]} for row in before[:2]]
+    assert [row["outcome"] for row in old] == ["released"] * 604
     (row,) = await locks(cluster, "stats pool -o jsonl")
     assert (row["grants"], row["unknown_waits"], row["gave_up"]) == (4, 4, None)
     node.terminate()
@@ -134,9 +135,10 @@ async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previ
     node.program = PROJECT
     node.start()
     await cluster.leader()
-    await queue(0)
+    await queue()
     after = await locks(cluster, export)
-    assert (after[:5], len(after)) == (before, 5 + 602 + 2)
+    assert [{name: row[name] for name in old[0]} for row in after[:604]] == old
+    assert [row["waited_ms"] for row in after[:604]] == [row["waited_ms"] for row in before] + [None, None]
     (row,) = await locks(cluster, "stats pool -o jsonl")
     assert (row["grants"], row["unknown_waits"], row["gave_up"]) == (6, 2, 2)
     calls = await locks(cluster, "history --kind timed_out,cancelled -o jsonl")
