@@ -10,7 +10,7 @@ from ticketing.advice import Prose, cmd
 from ticketing.cli.arguments import token_hint
 
 _NODE_VERBS = ("start", "stop", "restart", "replace", "can-stop", "transfer-leader")
-_LOCKS_VERBS = ("list", "show", "history", "stats", "revoke")
+_LOCKS_VERBS = ("list", "show", "history", "revoke")
 _TRANSFER_VERBS = ("transfer", "move-leader", "transfer-leadership", "step-down", "stepdown", "failover")
 _DISCARDING = (
     "destroy",

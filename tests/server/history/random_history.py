@@ -113,7 +113,8 @@ def searched(store, search, now_ms=END_MS):
 
 
 def page_of(store, search, after=0):
-    return msgspec.json.decode(msgspec.json.encode(store.grants(search, int(after), END_MS)))
+    page = msgspec.json.encode(store.grants(search, int(after), END_MS))
+    return json.loads(page, object_hook=without_waits)
 
 
 def without_waits(value):
