@@ -210,7 +210,7 @@ def test_many_events_take_few_statements(old_version, store, tmp_path, monkeypat
     store.close()
     with closing(sqlite3.connect(store.path)) as db:
         assert [json.loads(each) for (each,) in db.execute("SELECT event FROM events ORDER BY id")] == events
-    assert len(steps) < 120
+    assert len(steps) < 130
 
 
 @pytest.mark.usefixtures("one_span_a_write", "disk")

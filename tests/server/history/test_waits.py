@@ -49,7 +49,7 @@ def test_an_end_without_a_wait_gets_that_of_its_running_entry(store, monkeypatch
     monkeypatch.setattr(block_table, "SPAN_BLOCKS_MAX", blocks_max)
     store.write([batch_of(0, 2, [release(waited(1, 0))], [waited(0, 700)])], at(2))
     store.write([batch_of(2, 3, [release(grant(0, b"k"), 2), release(grant(2, b"k"))])], at(3))
-    assert [row.waited_ms for row in sorted(found(store).rows)] == [700, 0, None]
+    assert [row.waited_ms for row in sorted(found(store, kinds=("granted",)).rows)] == [700, 0, None]
 
 
 def test_usage_has_the_rows_of_the_export(store, monkeypatch):
