@@ -128,6 +128,7 @@ def test_key_detail_has_holder_and_queue() -> None:
 def test_unused_key_has_an_empty_detail() -> None:
     cluster = formed()
     assert cluster.leader.up.reports.key(b"free", None, 3) == {
+        "permits_by_token": [],
         "blocked_by": None,
         "lock": None,
         "waiters": [],
