@@ -12,7 +12,7 @@ GRANTS = 20_000
 
 @pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("per_s", [10_000, 500, 10])
-def test_default_size_holds_about_twenty_million_typical_grants(store, per_s):
+def test_default_size_holds_eighteen_million_typical_grants(store, per_s):
     seconds, sizes = batches(per_s), []
     for _ in range(2):  # The first part also pays for the empty tables.
         for batch in islice(seconds, GRANTS // per_s):
