@@ -35,7 +35,7 @@ SECTIONS = {
         "extend": "Extend a lock's lease.",
         "release": "Release a lock.",
         "run": "Run a command while holding a lock.",
-        "locks": "Inspect locks, queues, past waits and history, or revoke a lock.",
+        "locks": "Inspect locks, queues, waits and history, or revoke a lock.",
     },
     "Inspect": {
         "status": "Show the health of the cluster and its nodes.",

@@ -14,4 +14,4 @@ app = new_app(
 
 @app.callback(epilog=example("ticketing locks list stock/"))
 def locks() -> None:
-    """Inspect locks, queues, past waits and history, or revoke a lock."""
+    """Inspect locks, queues, waits and history, or revoke a lock."""

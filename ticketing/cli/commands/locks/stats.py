@@ -111,7 +111,7 @@ def stats(
     *,
     context: history.ExportingContext,
 ) -> Result:
-    """Show how long calls waited and held, and whether a key needs more permits.
+    """Show past waits and holds, and if a key needs more permits.
 
     Each row has the grants, the calls that gave up, and the median, 95th percentile and longest wait and hold. FULL
     is the share of time in which no permit was free. With KEY, a terminal also shows the waits and the use over time.
