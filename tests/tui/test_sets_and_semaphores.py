@@ -11,6 +11,7 @@ import pytest
 
 from tests.tui.harness import run_dashboard
 from ticketing import TicketBroker, TicketError
+from ticketing.advice import Selection
 from ticketing.cli.main import main
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.tui.query import Query
@@ -210,6 +211,18 @@ async def test_key_page_draws_the_last_hour_and_lists_who_gave_up_on_request(clu
         assert not top.shows("pipeline 7")
         await top.press("u")
         await top.until_shown("timed_out after ")
+
+
+async def test_key_page_of_a_busy_key_names_the_command_for_the_selected_cluster(
+    cluster, broker, monkeypatch
+):
+    monkeypatch.setattr("ticketing.tui.usage.GRANTS_MAX", 0)
+    async with broker.lock("busy"), run_dashboard(cluster, selection=Selection("prod")) as top:
+        await top.press("slash", *"busy", "enter")
+        await top.until_shown("containing busy, 1 shown")
+        await top.press("enter")
+        await top.until_shown("This key is too busy to draw here.")
+        assert top.shows("ticketing --context prod locks stats busy --since 1h")
 
 
 async def test_large_groups_do_not_push_other_keys_off_the_page(cluster, broker):

@@ -10,6 +10,7 @@ from ticketing.admin.health import cluster_health
 from ticketing.admin.keys import with_token_name
 from ticketing.admin.notices import NOTICE_CODES
 from ticketing.admin.usage.figures import Figures, Timeline
+from ticketing.advice import Command
 from ticketing.console.numbers import count
 from ticketing.console.text import Glyphs
 from ticketing.reports.diagnosis import serving_leader
@@ -130,6 +131,8 @@ class KeyUsage:
     figures: Figures | None = None
     timeline: Timeline | None = None
     problem: str = ""
+    command: Command | None = None
+    """Gives the figures that are missing here."""
 
 
 @dataclass(frozen=True, slots=True)

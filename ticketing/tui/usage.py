@@ -10,6 +10,7 @@ from ticketing.admin.client import AdminClient
 from ticketing.admin.usage.figures import Timeline, figures_of
 from ticketing.admin.usage.groups import Groups
 from ticketing.admin.usage.reading import read_usage
+from ticketing.advice import cmd
 from ticketing.reports.models import STOPPED
 from ticketing.tui.model import KeyUsage
 from ticketing.units import SECOND
@@ -66,7 +67,7 @@ class UsagePoll:
 
         began_ns, query = self._clock_ns(), {"key": key, "since_ms": max(0, now_ms - PERIOD_MS)}
         usage: KeyUsage | None = KeyUsage(
-            problem="This key is too busy to draw here. Run `ticketing locks stats`."
+            problem="This key is too busy to draw here.", command=cmd.LOCKS_STATS(key, since="1h")
         )
         # An OSError means that the rows did not fit in memory, and that there is no room for their file.
         with contextlib.suppress(_TooManyGrantsError, OSError), Groups() as groups:

@@ -185,7 +185,7 @@ def test_a_few_timeouts_tries_and_standbys_are_normal(callers, wait, seconds):
     shop.holder.send(frames.encode_extend(grant[1], 250, b"stock"))
     assert shop.stuck_after(seconds - 10) == StuckKey()
     counters = shop.cluster.leader.up.status().counters
-    assert counters["lock_timeout"] + counters["lock_not_free"] == callers
+    assert counters[{0: "lock_not_free", 2: "lock_timeout", 255: "lock_lapsed"}[wait]] == callers
 
 
 def test_a_semaphore_whose_permits_change_hands_is_not_stuck():

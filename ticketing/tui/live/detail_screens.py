@@ -170,7 +170,7 @@ class KeyScreen(_DetailScreen):
         usage.display = view.usage is not None and height >= USAGE_HEIGHT_MIN
         if view.usage is None or not usage.display:
             return 0
-        lines = usage_lines(view.usage, self.size.width - 2, 3 if height >= TALL_HEIGHT else 1, self.glyphs)
+        lines = usage_lines(view.usage, self.size.width - 2, 3 if height >= TALL_HEIGHT else 1, self.state)
         usage.border_title = usage_title(view.usage)
         usage.show(lines)
         return len(lines) + border_lines(height)

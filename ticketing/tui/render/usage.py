@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from ticketing.console.numbers import count, duration, percent
-from ticketing.console.text import Cell, Glyphs, Line, Tone
+from ticketing.console.text import Cell, Line, Tone, wrap
 from ticketing.console.usage_picture import picture
 from ticketing.console.words import counted
 from ticketing.tui.model import KeyUsage
+from ticketing.tui.state import DashboardState
 
 
 def usage_title(usage: KeyUsage) -> str:
@@ -23,8 +24,9 @@ def usage_title(usage: KeyUsage) -> str:
     return f"Last hour{about}: {', '.join(part for part in parts if isinstance(part, str))}"
 
 
-def usage_lines(usage: KeyUsage, width: int, height: int, glyphs: Glyphs) -> list[Line]:
+def usage_lines(usage: KeyUsage, width: int, height: int, state: DashboardState) -> list[Line]:
     """Return the picture, whose two charts have `height` lines each."""
     if usage.figures is None or usage.timeline is None:
-        return [[Cell(usage.problem, Tone.DIM)]]
-    return picture(usage.timeline, usage.figures.limit, width, height, glyphs)
+        advice = "" if usage.command is None else f" Run `{usage.command.line(state.selection)}`."
+        return wrap(Cell(state.glyphs.safe(usage.problem + advice), Tone.DIM), width, Cell(""))
+    return picture(usage.timeline, usage.figures.limit, width, height, state.glyphs)
