@@ -8,6 +8,7 @@ import pytest
 
 from tests.processes.access.running_node import running_node
 from tests.support.cluster import environment
+from tests.support.releases import RELEASES
 
 pytestmark = pytest.mark.slow
 
@@ -30,15 +31,16 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.parametrize("commit", [RELEASES["0.1.0"]])
 @pytest.mark.parametrize(
     ("fixture", "module", "times", "kind"),
     [
-        ("released", "ticketing", "250, 250, 0", "busy"),
+        ("previous", "ticketing", "250, 250, 0", "busy"),
         ("published", "saro_ticketing", "250, 250", "timeout"),
     ],
 )
 async def test_an_old_client_fails_without_waiting_or_retrying(
-    request, tmp_path, fixture, module, times, kind
+    request, tmp_path, commit, fixture, module, times, kind
 ):
     folder = request.getfixturevalue(fixture)
     async with running_node(tmp_path) as (service, _):
