@@ -51,6 +51,15 @@ def test_git_stages_secrets_only_on_purpose(run_cli, tmp_path, staged):
     assert {"c/ca/ca.key", "c/deploy/kubernetes/secrets.yaml", "k8s/secrets.yaml"} <= staged()
 
 
+@pytest.mark.parametrize("options", [[], ["--name", "shop"]])
+@pytest.mark.parametrize("name", ["token", "#a [1]*\\ "])
+def test_git_does_not_stage_a_token_that_is_written_out(run_cli, tmp_path, staged, options, name):
+    assert run_cli("init", "--dir", "c")[0] == 0
+    assert run_cli("token", "add", "--dir", "c", "--files-only", "--out", name, *options)[0] == 0
+    assert (tmp_path / name).read_text()
+    assert staged() == {".gitignore"}
+
+
 @pytest.mark.parametrize("form", ["text", "json"])
 @pytest.mark.parametrize(
     "line",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -15,12 +17,14 @@ EVERYTHING = b"""\
 *
 """
 """For the root of a new directory. Below such a root it would hide files from someone who versions the directory."""
+_SPECIAL = re.compile(rb"[\\*?[ ]")
 
 
 def ignore(folder: Path, names: Iterable[str]) -> None:
     """Add some files of a folder to its `.gitignore`, and keep what that has. Raises `OSError`."""
     file = folder / FILE
     lines = file.read_bytes().splitlines() if exists(file) else []
-    if new := [line for name in names if (line := f"/{name}".encode()) not in lines]:
+    patterns = (b"/" + _SPECIAL.sub(rb"\\\g<0>", os.fsencode(name)) for name in names)
+    if new := [line for line in patterns if line not in lines]:
         replace_file(file, b"\n".join([*lines, *new, b""]))
         file.chmod(0o644)
