@@ -68,7 +68,7 @@ def check_mark(
 def advance_marks(
     connection: object, ticket: TicketLike, *, table: str = TABLE, idle_timeout: float | None = None
 ) -> None:
-    """Call `advance_mark` for everything that a ticket holds: a key, each key of a set, or a permit's slot.
+    """Call `advance_mark` for everything that a ticket holds: a key, each key of a set, or each permit's slot.
 
     For a reader's ticket it calls `check_mark`. It takes the same connections and raises the same errors. After an
     error, roll back to restore all the marks.
