@@ -16,6 +16,7 @@ from ticketing.protocol.fields import (
     KEY_BYTES_MAX,
     KEY_LINE_MAX,
     LEASE_MAX,
+    MASK_DIGITS_MAX,
     OPTIONS_BYTES_MAX,
     OWNER_TOP_BIT,
     REASON_BYTES_MAX,
@@ -26,6 +27,7 @@ from ticketing.protocol.fields import (
     escaped,
     is_utf8,
     key_problem,
+    parse_mask,
 )
 from ticketing.protocol.frames import (
     ACQUIRE,
@@ -59,7 +61,7 @@ Reply = tuple[int, int, int, int, bytes]
 """(opcode, fencing token, owner, waited_ms, key). Missing fields are 0, and the text of `L M E` is the key.
 
 `R N X D` put their echoed id in the token field, even when it is an owner. `J` puts its limit in waited_ms.
-`S` puts its id in the owner field, and its text in the key.
+`S` puts its id in the owner field, and its text in the key. `frames.split_permit` parses waited_ms of `P` and `Y`.
 """
 
 MALFORMED: Final = "malformed"
@@ -118,9 +120,10 @@ _REPLY_TEXTS = {
     MOVED: ADDRESS_BYTES_MAX,
     ERROR: REASON_BYTES_MAX,
     frames.STATE: STATE_BYTES_MAX,
+    frames.PERMITS: KEY_BYTES_MAX + 1 + MASK_DIGITS_MAX,
 }
 # Header size by opcode, for those of them that have more than the opcode.
-_TEXT_HEADERS = {frames.W: _W_SIZE, frames.STATE: _ID_SIZE}
+_TEXT_HEADERS = {frames.W: _W_SIZE, frames.STATE: _ID_SIZE, frames.PERMITS: _WAITED_SIZE}
 
 _unpack_acquire: Final = frames.ACQUIRE_HEADER.unpack_from
 _unpack_id: Final = frames.ID_HEADER.unpack_from
@@ -271,7 +274,8 @@ class ReplyDecoder(_Decoder):
             elif opcode == NEWLINE:
                 position += 1
             else:
-                end = _read_text_reply(data, position, replies)
+                read = _read_permits if opcode == frames.PERMITS else _read_text_reply
+                end = read(data, position, replies)
                 if end < 0:
                     break
                 position = end + 1
@@ -325,6 +329,23 @@ def _read_text_reply(data: bytes, position: int, replies: list[Reply]) -> int:
     return end
 
 
+def _read_permits(data: bytes, position: int, replies: list[Reply]) -> int:
+    """Append a complete, valid `Y` and return the position of its newline. Otherwise return -1."""
+    start = position + _WAITED_SIZE
+    end = data.find(b"\n", start, start + _REPLY_TEXTS[frames.PERMITS] + 1)
+    if end < 0:
+        return -1
+    key, _, digits = data[start:end].partition(b" ")
+    opcode, token, owner, waited = _unpack_waited(data, position)
+    if key_problem(key) is not None or not 0 < token < TOKEN_LIMIT:
+        return -1
+    try:
+        replies.append((opcode, token, owner, parse_mask(digits) << 32 | waited, key))
+    except ValueError:
+        return -1
+    return end
+
+
 def _keys_problem(text: bytes) -> str | None:
     text = text.partition(b"\r")[0]  # Options follow.
     if 0 < len(text) <= KEY_BYTES_MAX and text.isascii() and SPACE not in text:
@@ -357,6 +378,13 @@ def _line(data: bytes, position: int, sizes: bytes, texts: dict[int, int]) -> tu
 def _text_problem(opcode: int, text: bytes) -> str | None:
     if opcode == frames.STATE:
         return None if is_utf8(text) else "the state of a key is not valid UTF-8"
+    if opcode == frames.PERMITS:
+        key, _, digits = text.partition(b" ")
+        try:
+            parse_mask(digits)
+        except ValueError as error:
+            return str(error)
+        return key_problem(key)
     if opcode == ERROR:
         if 0 < len(text) <= REASON_BYTES_MAX and text.isascii() and text.replace(b"_", b"").isalnum():
             return None

@@ -26,6 +26,8 @@ SET_KEYS_MAX: Final = 16
 """The largest key set."""
 PERMITS_MAX: Final = 10_000
 """The largest limit of a semaphore."""
+MASK_DIGITS_MAX: Final = PERMITS_MAX // 4
+"""The length limit of a mask of slots, in hexadecimal digits."""
 SHARED: Final = 0xFFFF
 """The limit of a reader. It marks the request as shared, and is the most readers that one key admits."""
 HOLDS_MAX: Final = 32
@@ -104,10 +106,23 @@ def note_problem(note: str) -> str | None:
     return None
 
 
-def is_valid_group(keys: Sequence[bytes], limit: int) -> bool:
-    """Return whether these are distinct keys within the size of a set, or one key with a valid limit."""
-    valid_limit = 0 <= limit <= PERMITS_MAX or limit == SHARED
+def is_valid_group(keys: Sequence[bytes], limit: int, weight: int = 1) -> bool:
+    """Return whether these are distinct keys within the size of a set, or one key with a valid limit and weight."""
+    valid_limit = 0 < weight <= limit <= PERMITS_MAX or (weight == 1 and limit in (0, SHARED))
     return valid_limit and 0 < len(set(keys)) == len(keys) <= (1 if limit else SET_KEYS_MAX)
+
+
+def slots_in(mask: int) -> tuple[int, ...]:
+    """Return the slots of a mask in rising order. Bit N of the mask is slot N."""
+    return tuple([slot for slot, bit in enumerate(bin(mask)[:1:-1]) if bit == "1"])
+
+
+def parse_mask(text: bytes) -> int:
+    """Parse a mask of slots. Raises ValueError unless it has 1 to MASK_DIGITS_MAX lower-case hexadecimal digits."""
+    # `int` alone would also accept signs, spaces, underscores and `0x`.
+    if not 0 < len(text) <= MASK_DIGITS_MAX or text.strip(b"0123456789abcdef"):
+        raise ValueError(f"invalid mask of slots '{escaped(text[:24])}'")
+    return int(text, 16)
 
 
 def hello_text(text: str) -> bytes:

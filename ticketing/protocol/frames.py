@@ -35,6 +35,8 @@ READS_QUEUE_FULL: Final = 0x46
 GRANTED: Final = 0x41
 GRANTED_WAITED: Final = 0x47
 PERMIT: Final = 0x50
+PERMITS: Final = 0x59
+"""`Y`: replaces PERMIT for a `W` with a weight above 1, and names every slot."""
 CONFLICT: Final = 0x4B
 CONFLICT_LIMIT: Final = 0x4A
 """`J`: replaces CONFLICT for a `W` with options, and names the limit in use."""
@@ -61,6 +63,8 @@ KEEPALIVE: Final = b"\n"
 
 AT_ONCE: Final = (1 << 64) - 1
 """The version in an `I` that does not watch."""
+READS_WEIGHTS: Final = 1 << 63
+"""Added to the fencing token of an `I`, this asks a `+c` server for the weights in `S`."""
 
 AUTH_FAILED: Final = "auth_failed"
 AUTH_TIMEOUT: Final = "auth_timeout"
@@ -100,6 +104,14 @@ CONFLICT_LIMIT_HEADER = Struct(">BQH")
 W_OPTIONS = Struct(">HQQ")
 """Follows ACQUIRE_HEADER in `W`: limit, first_us and now_us."""
 
+GRANT_HEADERS: Final = {
+    GRANTED: GRANTED_HEADER,
+    GRANTED_WAITED: GRANTED_WAITED_HEADER,
+    PERMIT: PERMIT_HEADER,
+    PERMITS: GRANTED_WAITED_HEADER,
+}
+"""Every reply that grants a request, with its header. Each header begins with opcode, fencing token and owner."""
+
 _pack_id: Final = ID_HEADER.pack
 _pack_acquire: Final = ACQUIRE_HEADER.pack
 _pack_extend: Final = EXTEND_HEADER.pack
@@ -120,6 +132,8 @@ class Options(NamedTuple):
     """Text for the grant, valid by `fields.note_problem`. It needs a `+i` server."""
     wait_ms: int = 0
     """The exact wait, which the frame's own field rounds up to seconds. It needs a `+m` server."""
+    weight: int = 1
+    """How many permits to take at once. 1 is never sent, because a server without `+c` replies `U` to the option."""
 
 
 NO_OPTIONS = Options()
@@ -160,6 +174,8 @@ def encode_w(
         words += [b"h%d" % token for token in options.holds]
         if options.wait_ms:
             words.append(b"w%d" % options.wait_ms)
+        if options.weight != 1:
+            words.append(b"c%d" % options.weight)
         if options.note:
             assert "\n" not in options.note
             words.append(b"n" + options.note.encode())
@@ -187,7 +203,7 @@ def options_of(tail: bytes) -> Options | None:
 
 
 def _parse_options(text: bytes) -> Options:
-    other_limits, wait_ms = False, 0
+    other_limits, wait_ms, weight = False, 0, 1
     holds: list[int] = []
     words, _, note_bytes = (b" " + text).partition(b" n")
     note = note_bytes.decode()
@@ -201,9 +217,11 @@ def _parse_options(text: bytes) -> Options:
             holds.append(number)
         elif word[:1] == b"w" and 0 < number <= WAIT_MAX * 1000:
             wait_ms = number
+        elif word[:1] == b"c" and number >= 0:
+            weight = number  # The lock manager replies `B` if it is out of range.
         else:
             raise ValueError(f"unsupported option {word[:24]!r}")
-    return Options(other_limits, tuple(holds), note, wait_ms)
+    return Options(other_limits, tuple(holds), note, wait_ms, weight)
 
 
 _cached_options: Final = lru_cache(maxsize=512)(_parse_options)
@@ -265,9 +283,23 @@ def encode_permit(token: int, owner: int, slot: int, waited_ms: int, key: bytes)
     return PERMIT_HEADER.pack(PERMIT, token, owner, slot << 32 | waited_ms) + key + b"\n"
 
 
+def encode_permits(token: int, owner: int, mask: int, waited_ms: int, key: bytes) -> bytes:
+    """Encode `Y`, the grant of several permits. Bit N of `mask` is slot N."""
+    return _pack_granted_waited(PERMITS, token, owner, waited_ms) + b"%b %x\n" % (key, mask)
+
+
 def split_permit(field: int) -> tuple[int, int]:
-    """Return (slot, waited_ms) from the fourth field of a decoded `P`."""
+    """Return (slot, waited_ms) from the fourth field of a decoded `P`, or (mask, waited_ms) from that of a `Y`."""
     return field >> 32, field & 0xFFFF_FFFF
+
+
+def grant_in(frame: bytes) -> tuple[int, int, bytes] | None:
+    """Return (fencing token, owner, key) of one encoded reply, or None if it is no grant."""
+    header = GRANT_HEADERS.get(frame[0])
+    if header is None:
+        return None
+    token, owner = header.unpack_from(frame)[1:3]
+    return token, owner, frame[header.size : -1].partition(b" ")[0]
 
 
 def encode_conflict(owner: int, key: bytes) -> bytes:

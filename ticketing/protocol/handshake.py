@@ -103,10 +103,12 @@ class Banner(NamedTuple):
     """`+m`: a `W` may state its wait in milliseconds."""
     queue_full: bool = False
     """`+f`: the server supports the request and the reply `F`."""
+    weights: bool = False
+    """`+c`: the server knows the option `c`, the reply `Y`, and weights in `S`. A node of 1.10 does not."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether the server supports every frame and option that the client library sends."""
+        """Whether the server supports everything that the client library needs. Weights are optional."""
         return all(
             (self.extended, self.scheduling, self.readers, self.inspection, self.exact_waits, self.queue_full)
         )
@@ -144,6 +146,8 @@ def build_banner(banner: Banner) -> bytes:
         parts.append("+m")
     if banner.queue_full:
         parts.append("+f")
+    if banner.weights:
+        parts.append("+c")
     if banner.standalone:
         parts.append("+s")
     if banner.leaderless:
@@ -187,7 +191,7 @@ def parse_banner(line: bytes) -> Banner:
         name, _, content = field.partition("=")
         if name in known:
             raise BannerError(f"the server's banner states '{name}' twice")
-        if name in ("x", "w", "r", "i", "m", "f", "s", "o", "d", "n"):
+        if name in ("x", "w", "r", "i", "m", "f", "c", "s", "o", "d", "n"):
             known[name] = content
     domain = known.get("d")
     first_token = None
@@ -206,6 +210,7 @@ def parse_banner(line: bytes) -> Banner:
         "inspection": "i" in known,
         "exact_waits": "m" in known,
         "queue_full": "f" in known,
+        "weights": "c" in known,
     }
     return Banner(nonce, "x" in known, "s" in known, first_token, domain, address, version, **flags)
 

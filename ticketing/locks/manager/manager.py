@@ -144,6 +144,8 @@ class LockManager:
         self._inspections = Inspections(table.held, keys, barriers, replies)
         self.probes = repeats.probes
         """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
+        self.weights_allowed = False
+        """Every member can apply `GrantWeighted`. The node sets this, and until then a weighted request gets `U`."""
         self._step_down: StepDown | None = None
         self._table = table
         self._limits = limits
@@ -197,6 +199,9 @@ class LockManager:
                 return
             key, waiter.first_us = keys[0], first_us
             if options is not None:
+                if options.weight != 1:
+                    self._replies.unsupported(waiter, key)
+                    return
                 waiter.holds, waiter.note = options.holds, options.note
                 valid, waiter.wait_ms = options.wait_ms <= waiter.wait_ms, options.wait_ms or waiter.wait_ms
             if first_us < now_us and wait:
@@ -287,7 +292,7 @@ class LockManager:
     ) -> None:
         """Handle `I`. The caller must have checked that `key` is in the session's scope."""
         assert self._first_token
-        self._inspections.add(Inspection(session, ident, key, version, token, now_ns))
+        self._inspections.add(Inspection(session, ident, key, version, token & ~frames.READS_WEIGHTS, now_ns))
 
     def revoke(self, command: Revoke, done: Callable[[int], None], now_ns: int) -> None:
         """Release a lock for an operator. `done` receives the outcome from `LockTable.apply`, or LOST."""

@@ -11,7 +11,7 @@ from typing import Final
 from ticketing.locks.commands import UNKNOWN_WAIT
 from ticketing.locks.token_names import NOTE_SEPARATOR, SEPARATOR
 from ticketing.native import mypyc_attr
-from ticketing.protocol.fields import SHARED
+from ticketing.protocol.fields import SHARED, slots_in
 from ticketing.units import SECOND
 
 EARLIEST_NS: Final = -(1 << 62)
@@ -77,6 +77,23 @@ class LockRecord:
     def stored_keys(self) -> tuple[bytes, ...]:
         """Every key under which the index finds the record."""
         return (self.key,)
+
+    @property
+    def mask(self) -> int:
+        """The slots of a weighted grant, where bit N is slot N. It is 0 for every other grant."""
+        return 0
+
+    @property
+    def weight(self) -> int:
+        """How many permits a weighted grant holds. It is 1 for every other grant."""
+        return 1
+
+    @property
+    def slots(self) -> tuple[int, ...]:
+        """The slots of a semaphore's grant in rising order. A lock, a key set and a reader have none."""
+        if self.mask:
+            return slots_in(self.mask)
+        return (self.slot,) if self.limit and not self.shared else ()
 
     @property
     def shared(self) -> bool:

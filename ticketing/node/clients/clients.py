@@ -136,6 +136,7 @@ class Clients:
                 inspection=True,
                 exact_waits=True,
                 queue_full=True,
+                weights=True,
                 standalone=self._settings.standalone,
                 domain=self._domain,
                 node_address=self._address,
