@@ -53,3 +53,10 @@ def test_a_mocked_broker_can_return_one_or_raise_an_error():
     broker.lock.side_effect = LockTimeout("the key is held")
     with pytest.raises(LockTimeout, match="the key is held"):
         broker.lock("report")
+
+
+def test_it_has_one_slot_several_or_none():
+    tickets = FakeTicket(slot=0), FakeTicket(slots=[5, 1]), FakeTicket()
+    assert [(each.slot, each.slots) for each in tickets] == [(0, (0,)), (1, (1, 5)), (None, ())]
+    with pytest.raises(ValueError, match="slots: cannot be combined with slot"):
+        FakeTicket(slot=1, slots=[1, 5])

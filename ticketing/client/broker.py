@@ -312,6 +312,7 @@ class TicketBroker:
         name: str | Callable[..., str],
         limit: int,
         *,
+        weight: int = 1,
         wait: Seconds | None = 30,
         lease: Seconds = 30,
         min_work_budget: Seconds = 0,
@@ -324,7 +325,11 @@ class TicketBroker:
         confirm_release: bool = True,
         max_waiting: int | None = None,
     ) -> Lock:
-        """Like `lock`, for one of `limit` permits (1 to 10,000). Each has its own lease and `Ticket.slot`.
+        """Like `lock`, for `weight` of `limit` permits (1 to 10,000). `Ticket.slots` has their numbers.
+
+        The call gets all its permits or none, under one lease and one fencing token. It holds none while it waits,
+        and later calls queue behind it even if they would fit. `weight` is at most `limit`. Above 1, entering raises
+        `Unsupported` until the cluster's upgrade to 2.0 is finished.
 
         Entering raises `LockConflict` if the name is in use as a lock or with another limit. With
         `allow_other_limits`, another limit is no conflict: the request waits until its own limit and every holder's
@@ -345,6 +350,7 @@ class TicketBroker:
             confirm_release,
             max_waiting,
             allow_other_limits,
+            weight,
         )
 
     def _lock(
@@ -585,12 +591,12 @@ class TicketBroker:
             TicketError: `NotConnected` if no leader answers within 5 s, `AccessDenied`, `AuthError` or `ServerBusy`.
 
         """
-        work = partial(inspection.inspect, arguments.key_bytes(key), 0)
+        work = partial(inspection.inspect, arguments.key_bytes(key))
         return await self._get_runtime(asyncio.get_running_loop()).call(work)
 
     def inspect_sync(self, key: str) -> KeyState:
         """Blocking form of `inspect`."""
-        work = partial(inspection.inspect, arguments.key_bytes(key), 0)
+        work = partial(inspection.inspect, arguments.key_bytes(key))
         return self._get_runtime(None).call_sync(work)
 
     async def watch(self, key: str, *, since: int | None = None) -> AsyncGenerator[KeyState]:
@@ -803,6 +809,7 @@ def _lock_options(
     confirm_release: bool,
     max_waiting: int | None,
     other_limits: bool = False,
+    weight: int = 1,
 ) -> LockOptions:
     wait_ns = NEVER_NS if wait is None or wait == math.inf else arguments.nanoseconds("wait", wait)
     lease_s = arguments.lease_seconds(lease, new_grant=True)
@@ -818,6 +825,7 @@ def _lock_options(
         confirm_release,
         arguments.max_waiting(max_waiting),
         other_limits,
+        arguments.weight(weight, limit or 1),
     )
 
 

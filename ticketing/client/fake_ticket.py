@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterable
 from types import TracebackType
 
 from ticketing.client.errors import TicketError, TicketErrorKind
@@ -21,11 +22,26 @@ class FakeTicket(Ticket):
     Its lease never runs out by itself. To test waiting or exclusion, use a real node from `ticketing.testing`.
     """
 
-    def __init__(self, *keys: str, token: int = 1, slot: int | None = None, shared: bool = False) -> None:
-        """Take the values that the ticket reports. The default key is `key`."""
+    def __init__(
+        self,
+        *keys: str,
+        token: int = 1,
+        slot: int | None = None,
+        slots: Iterable[int] = (),
+        shared: bool = False,
+    ) -> None:
+        """Take the values that the ticket reports. The default key is `key`.
+
+        For a semaphore, pass the `slot` of one permit or the `slots` of several. Both together are invalid input.
+        """
         self._on_drop = type(None)
+        self._slots = tuple(sorted(set(slots)))
+        if slot is not None:
+            if self._slots:
+                problem = "cannot be combined with slot; pass one of them"
+                raise arguments.invalid("slots", self._slots, "no value with slot", problem)
+            self._slots = (slot,)
         self._keys = tuple(arguments.key_bytes(key).decode() for key in keys or ("key",))
-        self._slot = slot
         self._shared = shared
         self._lease_s = 30
         self._was_lost = False
@@ -55,8 +71,13 @@ class FakeTicket(Ticket):
 
     @property
     def slot(self) -> int | None:
-        """The permit's number."""
-        return self._slot
+        """The lowest permit's number."""
+        return self._slots[0] if self._slots else None
+
+    @property
+    def slots(self) -> tuple[int, ...]:
+        """The numbers of all permits, in rising order."""
+        return self._slots
 
     @property
     def shared(self) -> bool:

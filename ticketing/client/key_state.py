@@ -30,7 +30,9 @@ class Holder(NamedTuple):
     limit: int | None
     """A permit's limit. None for a lock."""
     slot: int | None
-    """A permit's number. None for a lock."""
+    """A permit's number, or the lowest of several. None for a lock."""
+    weight: int = 1
+    """How many permits it holds. It is 1 for every other kind of lock."""
 
 
 class KeyState(NamedTuple):
@@ -48,6 +50,8 @@ class KeyState(NamedTuple):
     """For a free key that a waiting request has reserved: the held key that it waits for, if that is in scope."""
     version: int
     """Changes when the holders do. `watch` takes it as `since`."""
+    in_use: int = 0
+    """The sum of all holders' weights: for a semaphore, the permits in use."""
 
 
 def key_state(info: KeyInfo) -> KeyState:
@@ -66,9 +70,16 @@ def key_state(info: KeyInfo) -> KeyState:
             shared=each.limit == SHARED,
             limit=each.limit if permit else None,
             slot=each.slot if permit else None,
+            weight=each.weight,
         )
         holders.append(holder)
     blocked_by = info.blocked_by.decode(errors="replace") or None
     return KeyState(
-        info.key.decode(), tuple(holders), info.holder_count, info.waiting, blocked_by, info.version
+        info.key.decode(),
+        tuple(holders),
+        info.holder_count,
+        info.waiting,
+        blocked_by,
+        info.version,
+        info.in_use,
     )

@@ -83,6 +83,8 @@ class Event(_EventFields):
     """For `acquired` and `failed`: `granted`, `cancelled`, `unavailable` or else the error kind."""
     lost: bool = False
     """For `ended`: whether the lease was lost before its release."""
+    weight: int = 1
+    """For `asked`, `acquired`, `failed` and `ended`: the permits of a semaphore's call, which is one event for all."""
 
 
 OnEvent = Callable[[Event], object]
@@ -169,18 +171,18 @@ class EventEmitter:
         self._logger = ClientLogger(logger)
         self._warned = False
 
-    def acquired(self, keys: tuple[bytes, ...], waited_ns: int) -> None:
+    def acquired(self, keys: tuple[bytes, ...], waited_ns: int, weight: int) -> None:
         """Report a grant."""
-        self.emit(EventKind.ACQUIRED, keys[0], "", waited_ns, keys=keys, outcome="granted")
+        self.emit(EventKind.ACQUIRED, keys[0], "", waited_ns, keys=keys, outcome="granted", weight=weight)
 
-    def failed(self, keys: tuple[bytes, ...], error: BaseException, waited_ns: int) -> None:
+    def failed(self, keys: tuple[bytes, ...], error: BaseException, waited_ns: int, weight: int) -> None:
         """Report the error that ended an acquire."""
         outcome = detail = failure_detail(error)
         if isinstance(error, asyncio.CancelledError) or not isinstance(error, Exception):
             outcome = "cancelled"
         elif isinstance(error, TicketError) and error.unavailable:
             outcome = "unavailable"
-        self.emit(EventKind.FAILED, keys[0], detail, waited_ns, keys=keys, outcome=outcome)
+        self.emit(EventKind.FAILED, keys[0], detail, waited_ns, keys=keys, outcome=outcome, weight=weight)
 
     def emit(
         self,
@@ -192,13 +194,14 @@ class EventEmitter:
         keys: tuple[bytes, ...] = (),
         outcome: str = "",
         lost: bool = False,
+        weight: int = 1,
     ) -> None:
         """Report one event. The callback runs in a copy of the current context."""
         event = Event(kind, key.decode(), detail, max(0, nanoseconds) / 1e9)
         if type(self._callback) is Counters:  # it cannot block, and programs read it right after a call
             self._callback(event)
         else:
-            event.time, event.outcome, event.lost = time.time(), outcome, lost
+            event.time, event.outcome, event.lost, event.weight = time.time(), outcome, lost, weight
             event.keys = tuple(map(bytes.decode, keys))
             reporter.events.submit(partial(self._deliver, event))
 

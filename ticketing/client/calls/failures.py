@@ -55,6 +55,10 @@ from ticketing.units import SECOND
 TEMPORARY = (TicketErrorKind.BUSY, TicketErrorKind.INDETERMINATE, TicketErrorKind.INSUFFICIENT_LEASE)
 """Besides an outage, the failures that asking again can cure."""
 _OUTAGE_ADVICE = "retry later, and check " + cmd.STATUS
+_TOO_OLD = "the leader does not support this request; upgrade all nodes"
+_NO_WEIGHTS = (
+    "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"
+)
 
 
 def unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> TicketError:
@@ -73,6 +77,11 @@ def unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> Ti
 def describe_keys(keys: tuple[bytes, ...]) -> str:
     """Format keys for an error message."""
     return ", ".join(map(escaped, keys))
+
+
+def describe_wanted(keys: tuple[bytes, ...], weight: int) -> str:
+    """Format what a call waits for, as the subject of an error message."""
+    return f"'{describe_keys(keys)}'" if weight == 1 else f"{weight} permits of '{describe_keys(keys)}'"
 
 
 def limit_reached(keys: tuple[bytes, ...], full: bytes, limit: int, outage: str | None) -> QueueFull:
@@ -133,8 +142,9 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
             "for the key gave up (limits.refuse_in_rush); retry later"
         )
     if outcome in (TIMEOUT, NOT_GRANTED):
+        subject, verb = describe_wanted(request.keys, request.weight), "is" if request.weight == 1 else "are"
         return LockTimeout(
-            f"'{key}' did not become free{within}" if wait_ns else f"'{key}' is not free",
+            f"{subject} did not become free{within}" if wait_ns else f"{subject} {verb} not free"
         )
     if outcome == SILENT and request.claim:
         return Unavailable(f"the leader did not answer the request for '{key}'{within}; " + _OUTAGE_ADVICE)
@@ -148,9 +158,7 @@ def failure(dispatcher: Dispatcher, request: Acquire) -> TicketError:
             key, request.claim.limit, request.limit_in_use if outcome == CONFLICT_LIMIT else None
         )
     if outcome == UNSUPPORTED:
-        return Unsupported(
-            f"cannot acquire '{key}': the leader does not support this request; upgrade all nodes"
-        )
+        return Unsupported(f"cannot acquire '{key}': " + (_NO_WEIGHTS if request.weight > 1 else _TOO_OLD))
     if outcome == DENIED:
         return AccessDenied(f"cannot acquire '{key}': " + OUT_OF_SCOPE)
     if outcome in (BUSY, CONFLICT, CONFLICT_LIMIT):

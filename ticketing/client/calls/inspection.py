@@ -16,6 +16,8 @@ from ticketing.client.errors import (
     LockTimeout,
     NotConnected,
     ServerBusy,
+    TicketError,
+    TicketErrorKind,
 )
 from ticketing.client.grants.lease import LeaseState
 from ticketing.client.key_state import KeyState, key_state
@@ -25,9 +27,9 @@ from ticketing.client.net.inspections import Response
 from ticketing.client.net.requests import Extension
 from ticketing.client.net.retries import RETRY_NS
 from ticketing.client.net.timeouts import LATE_NS
-from ticketing.protocol.fields import WATCH_S, escaped
+from ticketing.protocol.fields import SHARED, WATCH_S, escaped, slots_in
 from ticketing.protocol.frames import AT_ONCE, BUSY, DENIED
-from ticketing.protocol.inspection import KeyInfo
+from ticketing.protocol.inspection import HolderInfo, KeyInfo
 from ticketing.units import SECOND
 
 ANSWER_S = RETRY_NS / SECOND
@@ -37,11 +39,16 @@ _RETRY_PAUSE_S = 0.02
 _BUSY_PAUSE_S = 1.0
 
 
-async def inspect(key: bytes, token: int, dispatcher: Dispatcher) -> KeyState:
-    """Return the state of a key. A `token` other than 0 lists only that holder."""
+async def inspect(key: bytes, dispatcher: Dispatcher) -> KeyState:
+    """Return the state of a key."""
+    return key_state(await _inspect(key, 0, dispatcher))
+
+
+async def _inspect(key: bytes, token: int, dispatcher: Dispatcher) -> KeyInfo:
+    """A `token` other than 0 lists only that holder, with all its slots."""
     response = await _ask(dispatcher, key, AT_ONCE, token, ANSWER_S)
     if isinstance(response, KeyInfo):
-        return key_state(response)
+        return response
     failed = f"cannot inspect '{escaped(key)}'"
     if response == BUSY:
         raise ServerBusy(f"{failed}: too many inspections and watches are in progress; retry later")
@@ -84,8 +91,9 @@ async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, wit
 
 async def adopt(key: bytes, token: int, lease_s: int, dispatcher: Dispatcher) -> LeaseState:
     """Restart the lease of a grant, for at least `lease_s`, and return its state. Raise `LeaseLost` if it has ended."""
-    holders = (await inspect(key, token, dispatcher)).holders
+    holders = (await _inspect(key, token, dispatcher)).holders
     if holder := next((each for each in holders if each.token == token), None):
+        slots = _slots_of(key, holder)
         # Only an extension proves how long the lease lasts on this machine's clock.
         domain, lease_s = dispatcher.domains.current, max(lease_s, holder.lease_s)
         request = Extension(token, key, domain, dispatcher.clock() + RETRY_NS, lease_s)
@@ -94,8 +102,8 @@ async def adopt(key: bytes, token: int, lease_s: int, dispatcher: Dispatcher) ->
             lease = LeaseState(
                 dispatcher.settings, dispatcher.domains, key, token, domain, lease_s, end_ns, 0
             )
-            lease.keys = tuple(dict.fromkeys((key, *map(str.encode, holder.keys))))
-            lease.slot, lease.shared = holder.slot, holder.shared
+            lease.keys = tuple(dict.fromkeys((key, *holder.keys)))
+            lease.slots, lease.shared = slots, holder.limit == SHARED
             return lease
     raise LeaseLost(
         f"cannot adopt '{escaped(key)}': token {token} does not hold it, because its lease expired or it was "
@@ -103,8 +111,26 @@ async def adopt(key: bytes, token: int, lease_s: int, dispatcher: Dispatcher) ->
     )
 
 
+def _slots_of(key: bytes, holder: HolderInfo) -> tuple[int, ...]:
+    if holder.limit in (0, SHARED):
+        return ()
+    slots = slots_in(holder.mask) if holder.weight > 1 else (holder.slot,)
+    if len(slots) != holder.weight:  # The ticket would fence only some of its slots.
+        raise TicketError(
+            TicketErrorKind.PROTOCOL,
+            f"cannot adopt '{escaped(key)}': the leader lists {len(slots)} slots for the weight {holder.weight}; "
+            "acquire the permits again",
+        )
+    return slots
+
+
 async def explain_timeout(
-    dispatcher: Dispatcher, keys: tuple[bytes, ...], began_ns: int, wait_ns: int, plain: LockTimeout
+    dispatcher: Dispatcher,
+    keys: tuple[bytes, ...],
+    began_ns: int,
+    wait_ns: int,
+    plain: LockTimeout,
+    weight: int = 1,
 ) -> LockTimeout:
     """Return a timeout that names the holder or the blocking key if the leader says so at once, or else this one."""
     session = dispatcher.pool.leader_session
@@ -119,35 +145,41 @@ async def explain_timeout(
     found = [info for info in answers if info.holders] or [info for info in answers if info.blocked_by]
     if not found:
         return plain
-    state, description = _explanation(found[0])
-    error = LockTimeout(f"{plain.message}; {_quoted(state.key) if len(keys) > 1 else 'it'} is {description}")
+    state, description = _explanation(found[0], weight)
+    subject = _quoted(state.key) if len(keys) > 1 or weight > 1 else "it"
+    error = LockTimeout(f"{plain.message}; {subject} is {description}")
     error.state = state
     return error
 
 
 @lru_cache(maxsize=64)  # In a rush, hundreds of timeouts share one answer.
-def _explanation(info: KeyInfo) -> tuple[KeyState, str]:
+def _explanation(info: KeyInfo, weight: int) -> tuple[KeyState, str]:
     state = key_state(info)
-    return state, _describe(state)
+    return state, _describe(state, weight)
 
 
-def _describe(state: KeyState) -> str:
+def _describe(state: KeyState, weight: int = 1) -> str:
     if not state.holders:
         return f"reserved by a request that waits for {_quoted(state.blocked_by or '')}"
     holder = state.holders[0]
     note = f", note {_quoted(holder.note)}" if holder.note else ""
     others = f" and {state.holder_count - 1} more" if state.holder_count > 1 else ""
     held = f"held by {escaped(holder.name.encode()) or 'another client'} (token {holder.token}{note}){others}"
-    return f"{held}; {queue}" if (queue := describe_queue(state)) else held
+    return f"{held}; {queue}" if (queue := describe_queue(state, weight)) else held
 
 
-def describe_queue(state: KeyState) -> str:
-    """Say why the queue stops a request although the holders leave room for it, or return an empty string."""
-    if state.waiting and state.holders:
-        if state.holders[0].shared:
-            return "a writer is waiting, and later readers queue behind it"
-        if state.holder_count < min(holder.limit or 1 for holder in state.holders):
-            return "a permit is free, but an earlier request waits for fewer holders"
+def describe_queue(state: KeyState, weight: int = 1) -> str:
+    """Say what stops a request of this weight if the number of holders does not show it, or return an empty string."""
+    if not state.holders:
+        return ""
+    if state.holders[0].shared:
+        return "a writer is waiting, and later readers queue behind it" if state.waiting else ""
+    limit, in_use = min(holder.limit or 1 for holder in state.holders), state.in_use or state.holder_count
+    if state.waiting and in_use + weight <= limit:
+        free = "a permit is" if limit - in_use == 1 else f"{limit - in_use} permits are"
+        return f"{free} free, but an earlier request waits for fewer holders"
+    if weight > 1 or in_use > state.holder_count:
+        return f"{in_use} of {limit} permits {'is' if in_use == 1 else 'are'} in use"
     return ""
 
 

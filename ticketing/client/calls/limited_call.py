@@ -111,8 +111,8 @@ class LimitedCall:
         outage = None if pool is None else pool.describe_problems()
         error = limit_reached(self._raw, full, self._options.max_waiting, outage)
         if (events := self._runtime.settings.events) is not None:
-            events.emit(EventKind.ASKED, self._raw[0], keys=self._raw)
-            events.failed(self._raw, error, 0)
+            events.emit(EventKind.ASKED, self._raw[0], keys=self._raw, weight=self._options.weight)
+            events.failed(self._raw, error, 0, self._options.weight)
         return error
 
 

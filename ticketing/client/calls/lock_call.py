@@ -17,7 +17,7 @@ from functools import lru_cache
 
 from ticketing.client.blocks.decorator import Keys
 from ticketing.client.calls.acquire import acquire, conclude, give_up, report_asked
-from ticketing.client.calls.failures import describe_keys
+from ticketing.client.calls.failures import describe_keys, describe_wanted
 from ticketing.client.calls.inspection import explain_timeout
 from ticketing.client.calls.interruptions import interrupted, note_caller
 from ticketing.client.errors import (
@@ -74,6 +74,7 @@ class LockOptions:
     max_waiting: int
     """0 for no limit."""
     other_limits: bool
+    weight: int = 1
     on_retry: Callable[[TicketError], object] | None = None
     note: str = ""
 
@@ -128,7 +129,7 @@ class LockCall:
         """The caller's own ticket, if a re-entrant lock reuses it. The call must then not run."""
         self._broker = get_runtime  # references the broker, which must outlive the ticket
         runtime = self._runtime = get_runtime(loop)
-        self._claim = Claim(raw, options.limit)
+        self._claim = Claim(raw, options.limit, options.weight)
         self._options = options
         self._deadline_ns = 0
         self._granted: Ticket | None = None
@@ -149,9 +150,9 @@ class LockCall:
     def _check_cells(self, held: list[LeaseState]) -> None:
         """A cell that runs again waits for the ticket of its first run, which its variable still holds."""
         held = [lease for lease in held if not (lease.detached or lease.is_lost())]
-        if key := self._key_blocked_by(held):
+        if blocking := self._blocking(held):
             self._nested = (
-                f"a cell of this notebook already holds '{key}'; release its ticket or mutex first, "
+                f"a cell of this notebook already holds {blocking}; release its ticket or mutex first, "
                 f"or run `await broker.release({held[0].key.decode()!r}, {held[0].token})`"
             )
             if self._options.wait_ns:
@@ -164,6 +165,7 @@ class LockCall:
             lease
             for lease in self._same_kind(held)
             if set(keys) <= set(lease.keys) and (options.limit == SHARED or not lease.shared)
+            if (len(lease.slots) or 1) >= options.weight
         ]
         # A ticket without an open block may have been passed to other code, which relies on excluding this caller.
         entered = [lease for lease in covering if lease.open_blocks]
@@ -171,35 +173,40 @@ class LockCall:
             self.reentered = self._reenter(entered[0])
             if self.reentered is not None:
                 return
-        if key := self._key_blocked_by(held):
-            advice = "pass reentrant=True to reuse the ticket" if covering else "take the wider lock first"
+        if blocking := self._blocking(held):
+            wider = "take the wider lock first" if options.weight == 1 else "take the larger weight first"
+            advice = "pass reentrant=True to reuse the ticket" if covering else wider
             if covering and not entered:
                 advice = f"enter its block with `with ticket:` and {advice}"
-            self._nested = (
-                f"this thread or task already holds '{key}', so it waits for itself; release it, or {advice}"
-            )
+            self._nested = f"this thread or task already holds {blocking}, so it waits for itself; "
+                f"release it, or {advice}"
             if options.wait_ns:
                 self._runtime.settings.logger.warning("nested lock: %s", self._nested)
 
     def _same_kind(self, held: list[LeaseState]) -> list[LeaseState]:
         """A lock and a semaphore of one name never wait for each other: the server refuses the request."""
-        return [lease for lease in held if (lease.slot is None) == (self._options.limit in (0, SHARED))]
+        return [lease for lease in held if (not lease.slots) == (self._options.limit in (0, SHARED))]
 
-    def _key_blocked_by(self, held: list[LeaseState]) -> str:
-        """Return a key that this call cannot get while these grants last, or an empty string."""
+    def _blocking(self, held: list[LeaseState]) -> str:
+        """Describe the part of these grants that keeps this call waiting while it lasts, or return an empty string."""
         reading = self._options.limit == SHARED
         held = [each for each in self._same_kind(held) if not (each.is_lost() or (reading and each.shared))]
-        if len(held) < (1 if reading else self._options.limit or 1):
+        permits, limit = (
+            sum(len(each.slots) or 1 for each in held),
+            1 if reading else self._options.limit or 1,
+        )
+        if permits + self._options.weight <= limit:
             return ""
-        return escaped(next(key for key in self._claim.keys if key in held[0].keys))
+        key = escaped(next(key for key in self._claim.keys if key in held[0].keys))
+        return f"'{key}'" if permits >= limit else f"{permits} of the {limit} permits of '{key}'"
 
     def _parent_hint(self) -> str:
         """Explain the wait if the caller inherited its context from the key's holder."""
         others = (holdings for holdings in related_holdings() if holdings is not self._holdings)
         held = [lease for holdings in others for lease in held_on(holdings, self._runtime, self._claim.keys)]
-        key = self._key_blocked_by(held)
-        return key and (
-            f"the task or thread that started this one holds '{key}', and cannot release it while it waits for this "
+        blocking = self._blocking(held)
+        return blocking and (
+            f"the task or thread that started this one holds {blocking}, and cannot release it while it waits for this "
             "one; reentrant=True does not cross tasks or threads, so pass the ticket instead of locking again"
         )
 
@@ -307,7 +314,7 @@ class LockCall:
         claim = claim or self._claim
         asked_ns, claim.asked_ns = claim.asked_ns, None
         if asked_ns is not None and (events := self._runtime.settings.events) is not None:
-            events.failed(claim.keys, error, self._runtime.settings.clock() - asked_ns)
+            events.failed(claim.keys, error, self._runtime.settings.clock() - asked_ns, claim.weight)
 
     def _next_request(self, now: int, shortest_ns: int = 0) -> Acquire | None:
         """Build a request for the rest of the wait, or for as much as the wire allows. None if it is over."""
@@ -382,9 +389,9 @@ class LockCall:
 
     def _whole_timeout(self, dispatcher: Dispatcher, *, refused: bool) -> LockTimeout:
         """Describe a wait of several requests."""
-        text = (
-            f"'{describe_keys(self._claim.keys)}' was not granted within {self._options.wait_ns / SECOND:g} s"
-        )
+        claim, wait_s = self._claim, self._options.wait_ns / SECOND
+        verb = "was" if claim.weight == 1 else "were"
+        text = f"{describe_wanted(claim.keys, claim.weight)} {verb} not granted within {wait_s:g} s"
         if not refused:
             return Unavailable(
                 f"{text}: no leader answered{dispatcher.pool.describe_problems()}; retry later"
@@ -406,7 +413,9 @@ class LockCall:
             return LockTimeout(f"{plain}: {self._nested}")
         wait_ns = self._options.wait_ns
         began_ns = self._deadline_ns - wait_ns
-        explained = await explain_timeout(dispatcher, self._claim.keys, began_ns, wait_ns, plain)
+        explained = await explain_timeout(
+            dispatcher, self._claim.keys, began_ns, wait_ns, plain, self._claim.weight
+        )
         if not (hint := self._parent_hint()):
             return explained
         error = LockTimeout(f"{explained}: {hint}")

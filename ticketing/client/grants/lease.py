@@ -75,7 +75,7 @@ class LeaseState:
         "release_started",
         "released",
         "shared",
-        "slot",
+        "slots",
         "stalled_s",
         "ticket",
         "token",
@@ -111,7 +111,8 @@ class LeaseState:
         """Identifies the context that entered the first block outside a task. It is emptied when the grant ends."""
         self.origin: Origin | None = None
         """Set for a ticket that was acquired without a block."""
-        self.slot: int | None = None
+        self.slots: tuple[int, ...] = ()
+        """The numbers of a semaphore's permits, in rising order."""
         self.shared = False
         self.detached = False
         """Neither auto-extension nor garbage collection may touch the grant."""
@@ -218,7 +219,8 @@ class LeaseState:
         if granted_ns and self._settings.events is not None:
             held_ns = self._settings.clock() - granted_ns
             lost = self.lost_while_held if self.release_started else self.is_lost()
-            self._settings.events.emit(EventKind.ENDED, self.key, detail, held_ns, lost=lost)
+            weight = len(self.slots) or 1
+            self._settings.events.emit(EventKind.ENDED, self.key, detail, held_ns, lost=lost, weight=weight)
 
     def new_extension(self, lease_s: int, deadline_ns: int) -> Extension:
         """Build an extension whose outcome updates this state, even if its caller is cancelled."""

@@ -92,7 +92,10 @@ class Claim:
     keys: tuple[bytes, ...]
     limit: int
     """A semaphore's limit, `SHARED` for a reader, or 0."""
+    weight: int = 1
+    """How many of a semaphore's permits the call takes."""
     options: Options = NO_OPTIONS
+    """The other options. Each request adds the weight and its own wait."""
     first_ns: int = 0
     """The queue position of the previous request, or 0 if there was none."""
     cancel: Retryable | None = None
@@ -124,7 +127,7 @@ class Acquire:
         "send_by_ns",
         "sent_ns",
         "session",
-        "slot",
+        "slots",
         "started_ns",
         "state",
         "token",
@@ -146,7 +149,7 @@ class Acquire:
     read_ns: int
     token: int
     waited_ms: int
-    slot: int | None
+    slots: tuple[int, ...]
     limit_in_use: int
     """Set with the outcome `CONFLICT_LIMIT`. 0 if the name is in use as a lock."""
 
@@ -184,6 +187,11 @@ class Acquire:
     def keys(self) -> tuple[bytes, ...]:
         """All the keys that the request asks for."""
         return self.claim.keys if self.claim else (self.key,)
+
+    @property
+    def weight(self) -> int:
+        """How many permits the request asks for. It is 1 for every other kind of lock."""
+        return self.claim.weight if self.claim else 1
 
     def redirected(self) -> Acquire:
         """Return the request that replaces this one after the server has refused it."""

@@ -138,6 +138,14 @@ def permit_limit(limit: object) -> int:
     return limit
 
 
+def weight(count: object, limit: int) -> int:
+    """Validate how many of a semaphore's permits a call takes."""
+    if type(count) is not int or not 1 <= count <= limit:
+        allowed = f"an integer from 1 to the limit, {limit}"
+        raise invalid("weight", count, allowed, f"expected {allowed}, not {count!r:.80}")
+    return count
+
+
 def max_waiting(count: object) -> int:
     """Validate a caller's limit on waiting calls. Return 0 for None, which sets no limit."""
     if count is None:
