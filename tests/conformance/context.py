@@ -28,6 +28,7 @@ class Ticket:
         self.key: str = result["key"]
         self.keys: list[str] | None = result.get("keys")
         self.slot: int | None = result.get("slot")
+        self.slots: list[int] | None = result.get("slots")
         self.domain: str | None = result["domain"]
 
     def begin(self, do: str, **arguments: Any) -> Call:

@@ -92,10 +92,16 @@ def describe(state: KeyState) -> dict[str, Any]:
             "note": each.note,
             "shared": each.shared,
             "slot": each.slot,
+            "weight": each.weight,
         }
         for each in state.holders
     ]
-    return {"holders": holders, "waiting": state.waiting, "blocked_by": state.blocked_by}
+    return {
+        "holders": holders,
+        "in_use": state.in_use,
+        "waiting": state.waiting,
+        "blocked_by": state.blocked_by,
+    }
 
 
 class Caller:
@@ -257,7 +263,9 @@ class Driver:
         wait, lease, budget = (seconds(call[name]) for name in ("wait_ms", "lease_ms", "budget_ms"))
         options = {"wait": wait, "lease": lease, "min_work_budget": budget, "auto_extend": False}
         options |= {
-            name: call[name] for name in ("auto_extend", "confirm_release", "max_waiting") if name in call
+            name: call[name]
+            for name in ("auto_extend", "confirm_release", "max_waiting", "weight")
+            if name in call
         }
         options |= {name: call[name] for name in ("shared", "allow_other_limits", "note") if call.get(name)}
         if call.get("limit") is not None:
@@ -290,7 +298,12 @@ class Driver:
         return self._locked(call, await self._broker(call).adopt(call["key"], int(call["token"])))
 
     def _locked(self, call: Call, ticket: Ticket) -> dict[str, Any]:
-        described = {"keys": list(ticket.keys), "slot": ticket.slot, "shared": ticket.shared}
+        described = {
+            "keys": list(ticket.keys),
+            "slot": ticket.slot,
+            "slots": ticket.slots,
+            "shared": ticket.shared,
+        }
         return self._granted(call, ticket) | described
 
     def _granted(self, call: Call, ticket: Ticket) -> dict[str, Any]:

@@ -43,6 +43,10 @@ class Request(NamedTuple):
             assert self.frame.opcode in wire.ACQUIRE, self.frame
             self.session.send(wire.granted_waited(token, number, waited_ms, key))
 
+    def grant_slots(self, token: int, *slots: int, waited_ms: int = 0) -> None:
+        """Reply with `Y`."""
+        self.session.send(wire.permits(token, self.frame.number, wire.mask(slots), waited_ms, self.frame.key))
+
     def state(self, version: int, *holders: tuple[object, ...], **fields: Any) -> None:
         """Reply to an `I` with `S`."""
         self.session.send(wire.state(self.frame.number, self.frame.key, version, *holders, **fields))
@@ -101,6 +105,7 @@ class Session(asyncio.Protocol):
     def usual_banner(self) -> bytes:
         server = self.server
         head = "TICKETING/1+x+w+r+i+m+f"
+        head += "+c" if server.has_weights else ""
         head += "+o" if server.in_outage else ""
         head += "+s" if server.standalone else ""
         head += f"+d={server.domain}" if server.domain else ""
@@ -202,6 +207,8 @@ class Server:
         """Delays everything that the server sends."""
         self.scripts_inspections = False
         """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
+        self.has_weights = True
+        """The banner has `+c`, which a node of 1.10 lacks."""
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN
@@ -268,6 +275,8 @@ class Server:
                 self.broadcast(wire.KEEP_ALIVE)
 
     def take(self, request: Request) -> None:
+        if request.frame.reads_weights and not self.has_weights:
+            self.fault = f"an inspection asks a node without +c for weights: {request.frame}"
         if request.frame.key == PROBE.encode():
             # A client cancels a probe that is on its way when the leader changes.
             self.probes += request.frame.opcode != "C"

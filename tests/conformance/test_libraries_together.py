@@ -1,4 +1,4 @@
-"""All libraries use the same keys of one TLS cluster, through each kind of leader change."""
+"""All libraries use the same keys and permits of one TLS cluster, through each kind of leader change."""
 
 from __future__ import annotations
 
@@ -21,12 +21,13 @@ pytestmark = pytest.mark.process
 
 BUILT = [library for library in LIBRARIES if library.command]
 WAIT_S = 600
+PERMITS = 6
 ARRIVAL_GAP_S = 0.25
 """Waiters keep their order across leaders only if they arrived more than one network delay apart."""
 
 
 class Ledger:
-    """Checks exclusion and rising tokens.
+    """Checks exclusion and rising tokens, on each key and on each slot of a semaphore.
 
     A hold is recorded from after its grant until before its release, so an overlap here is a real one.
     """
@@ -34,11 +35,11 @@ class Ledger:
     def __init__(self) -> None:
         self._holders: dict[str, str] = {}
         self._tokens: dict[str, int] = {}
-        self.holds: Counter[str] = Counter()
+        self.holds: Counter[tuple[str, str]] = Counter()
 
     @contextlib.asynccontextmanager
     async def holding(self, library: str, ticket: Ticket) -> AsyncIterator[None]:
-        keys = ticket.keys or [ticket.key]
+        keys = [f"{ticket.key} {slot}" for slot in ticket.slots or ()] or ticket.keys or [ticket.key]
         for key in keys:
             assert key not in self._holders, f"{library} got {key} while {self._holders[key]} held it"
             assert ticket.token > self._tokens.get(key, 0), f"the token of {key} fell at {library}"
@@ -48,18 +49,18 @@ class Ledger:
         for key in keys:
             del self._holders[key]
         await release_with_failover(ticket)
-        self.holds[library] += 1
+        self.holds[library, "permits" if ticket.slots else "lock"] += 1
 
 
-async def take(broker: Broker, *keys: str) -> Ticket:
-    lock = broker.lock(*keys, wait=WAIT_S, lease=60, auto_extend=True)
+async def take(broker: Broker, *keys: str, **options: int) -> Ticket:
+    lock = broker.lock(*keys, wait=WAIT_S, lease=60, auto_extend=True, **options)
     await until(lambda: lock.done, f"{broker.driver.library.name} gets {keys}", WAIT_S)
     return await lock.ticket()
 
 
 @contextlib.asynccontextmanager
 async def contention(brokers: dict[str, Broker], ledger: Ledger) -> AsyncIterator[None]:
-    """Keep every library contending for a key and for a set with that key, from before the block until after it."""
+    """Keep every library contending for a key, a set with that key, and permits, from before the block to after it."""
     over = False
 
     async def contend(library: str, *keys: str) -> None:
@@ -67,14 +68,26 @@ async def contention(brokers: dict[str, Broker], ledger: Ledger) -> AsyncIterato
             async with ledger.holding(library, await take(brokers[library], *keys)):
                 await asyncio.sleep(0.01)
 
+    async def share_pool(library: str, first_weight: int) -> None:
+        weight = first_weight
+        while not over:
+            ticket = await take(brokers[library], "pool", limit=PERMITS, weight=weight)
+            assert len(set(ticket.slots or ()) & set(range(PERMITS))) == weight, (library, ticket.slots)
+            async with ledger.holding(library, ticket):
+                await asyncio.sleep(0.01)
+            weight = weight % PERMITS + 1
+
     async def progress() -> None:
         before = ledger.holds.copy()
         await until(
-            lambda: len(ledger.holds - before) == len(brokers), "every library gets a lock", STARTUP_S
+            lambda: len(ledger.holds - before) == 2 * len(brokers),
+            "every library gets a lock and permits",
+            STARTUP_S,
         )
 
     async with asyncio.TaskGroup() as callers:
-        for library in brokers:
+        for number, library in enumerate(brokers):
+            callers.create_task(share_pool(library, number % PERMITS + 1))
             callers.create_task(contend(library, "hot"))
             callers.create_task(contend(library, "warm", "hot"))
         await progress()

@@ -9,6 +9,7 @@ import base64
 import hashlib
 import re
 import struct
+from collections.abc import Iterable
 from typing import NamedTuple
 
 TOP_BIT = 1 << 63
@@ -43,6 +44,8 @@ class Frame(NamedTuple):
     """When the call behind a `W` began, on the client's clock."""
     wait_ms: int = 0
     """The exact wait of a `W`, if it states one."""
+    reads_weights: bool = False
+    """Whether an `I` has the top bit in its token field."""
 
 
 def frames(buffer: bytearray) -> list[Frame]:
@@ -78,7 +81,9 @@ def _frame(opcode: str, raw: bytes, text: bytes) -> Frame:
         return frame._replace(first_us=first_us, wait_ms=int(exact[1]) if exact else 0)
     if opcode == "I":
         ident, version, token = struct.unpack_from(">QQQ", raw, 1)
-        return Frame(opcode, raw, text, ident, version=version, token=token)
+        return Frame(
+            opcode, raw, text, ident, version=version, token=token % TOP_BIT, reads_weights=token >= TOP_BIT
+        )
     if opcode == "X":
         token, lease = struct.unpack_from(">QH", raw, 1)
         return Frame(opcode, raw, text, token, 0, lease)
@@ -117,26 +122,36 @@ def permit(token: int, owner: int, slot: int, waited_ms: int, key: bytes) -> byt
     return b"P" + struct.pack(">QQII", token, owner, slot, waited_ms) + key + b"\n"
 
 
+def mask(slots: Iterable[int]) -> str:
+    """A set of slots in `Y` and `S`."""
+    return f"{sum(1 << slot for slot in slots):x}"
+
+
+def permits(token: int, owner: int, slots: str, waited_ms: int, key: bytes) -> bytes:
+    """`Y` of a server. `slots` is a `mask`."""
+    return b"Y" + struct.pack(">QQI", token, owner, waited_ms) + key + b" " + slots.encode() + b"\n"
+
+
 def conflict_limit(owner: int, limit: int, key: bytes) -> bytes:
     """`J` of a server."""
     return b"J" + struct.pack(">QH", owner, limit) + key + b"\n"
 
 
 def holder(
-    token: int, *, name="job host 7", note="", limit=0, slot=0, lease=30, keys=""
+    token: int, *, name="job host 7", note="", limit=0, slot: int | str = 0, lease=30, keys=""
 ) -> tuple[object, ...]:
-    """The fields of one holder in `S`."""
+    """The fields of one holder in `S`. A weighted holder's `slot` is `<lowest slot> <weight> <mask>`."""
     return token, 1500, 20_000, lease, limit, slot, name, note, keys
 
 
 def state(
-    ident: int, key: bytes, version: int, *holders: tuple[object, ...], waiting=0, blocked_by=""
+    ident: int, key: bytes, version: int, *holders: tuple[object, ...], waiting=0, blocked_by="", in_use=0
 ) -> bytes:
     """`S` of a server."""
     fields = [
         key.decode(),
         version,
-        len(holders),
+        f"{len(holders)} {in_use}" if in_use else len(holders),
         waiting,
         blocked_by,
         *(each for one in holders for each in one),

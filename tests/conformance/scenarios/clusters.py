@@ -407,6 +407,41 @@ async def a_semaphore_admits_its_limit_and_reuses_slots(ctx: Context) -> None:
 
 
 @scenario("client-library")
+async def weighted_requests_get_all_their_permits_in_arrival_order(ctx: Context) -> None:
+    cluster = await ctx.cluster()
+    broker, other = await connected(ctx, cluster), await connected(ctx, cluster)
+    first, second = [await broker.lock("gpu", limit=8, weight=weight).ticket() for weight in (2, 3)]
+    assert (first.slots, second.slots) == ([0, 1], [2, 3, 4])
+    assert await broker.lock("gpu", limit=8, weight=4, wait=0).kind() == "timeout"
+    large = broker.lock("gpu", limit=8, weight=5)
+    await until_queued(cluster, "gpu", 1)
+    small = other.lock("gpu", limit=8)
+    await until_queued(cluster, "gpu", 2)
+    state = await other.begin("inspect", key="gpu").answer()
+    assert ([holder["weight"] for holder in state["holders"]], state["in_use"]) == ([2, 3], 5)
+    assert (await other.adopt("gpu", second.token).ticket()).slots == [2, 3, 4]
+    assert await first.released()
+    assert (await large.ticket()).slots == [0, 1, 5, 6, 7]
+    assert not small.done
+    assert await second.extended()
+    assert await second.released()
+    assert (await small.ticket()).slots == [2]
+
+
+@scenario("client-library")
+async def the_queue_moves_when_a_large_waiter_leaves(ctx: Context) -> None:
+    cluster = await ctx.cluster()
+    broker = await connected(ctx, cluster)
+    await broker.lock("cores", limit=4).ticket()
+    large = broker.lock("cores", limit=4, weight=4)
+    await until_queued(cluster, "cores", 1)
+    small = broker.lock("cores", limit=4, weight=2, wait=30)
+    await until_queued(cluster, "cores", 2)
+    await large.drop()
+    assert (await small.ticket()).slots == [1, 2]
+
+
+@scenario("client-library")
 async def a_scoped_token_is_limited_and_removable_on_real_nodes(ctx: Context) -> None:
     async def token(*words: str) -> None:
         done = await asyncio.to_thread(run_ticketing, "token", *words, folder=cluster.folder, within_s=60)

@@ -25,8 +25,8 @@ async def an_inspection_is_repeated_until_a_leader_answers(ctx: Context) -> None
     server.name_leader(server.address)
     (await server.next("I")).session.end()
     (await server.next("I")).state(3, wire.holder(5, note="é x", limit=4, slot=2), waiting=7)
-    holder = {"token": "5", "name": "job host 7", "note": "é x", "shared": False, "slot": 2}
-    assert await call.answer() == {"holders": [holder], "waiting": 7, "blocked_by": None}
+    holder = {"token": "5", "name": "job host 7", "note": "é x", "shared": False, "slot": 2, "weight": 1}
+    assert await call.answer() == {"holders": [holder], "in_use": 1, "waiting": 7, "blocked_by": None}
 
 
 @scenario("client-library")
