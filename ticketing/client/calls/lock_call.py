@@ -178,8 +178,10 @@ class LockCall:
             advice = "pass reentrant=True to reuse the ticket" if covering else wider
             if covering and not entered:
                 advice = f"enter its block with `with ticket:` and {advice}"
-            self._nested = f"this thread or task already holds {blocking}, so it waits for itself; "
+            self._nested = (
+                f"this thread or task already holds {blocking}, so it waits for itself; "
                 f"release it, or {advice}"
+            )
             if options.wait_ns:
                 self._runtime.settings.logger.warning("nested lock: %s", self._nested)
 
