@@ -44,6 +44,7 @@ _RELOADED = (
     "cluster.name",
     "cluster.nodes",
     "cluster.generation",
+    "cluster.cluster_version",
     "node.refuse_legacy_clients",
 )
 """The keys that `Service.reload` applies."""
@@ -164,6 +165,7 @@ def load_node(
         limits=NodeLimits(**{name: getattr(model.limits, name) for name in NodeLimits.__struct_fields__}),
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,
         version=__version__,
+        cluster_version=model.cluster.cluster_version,
         admin_secrets=(*admin_tokens, *(secret for secret, _ in rights_by_secret(named, READ_ONLY))),
         token_revision=read_revision(stored)[0],
     )

@@ -24,6 +24,10 @@ _NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
         "is part of the node list",
         "change it with " + cmd.RESIZE + " or " + cmd.NODE_REPLACE,
     ),
+    ("cluster.cluster_version",): (
+        "ends the chance of a rollback and can only rise",
+        "raise it with `ticketing finish-upgrade`",
+    ),
 }
 """The beginnings of the keys that cannot be set on all nodes alike, with the reason and the hint."""
 

@@ -44,6 +44,7 @@ from ticketing.node.peers.framing import PeerKind
 from ticketing.node.peers.links import Peers
 from ticketing.node.peers.rollback_detection import RollbackDetector, next_resumes
 from ticketing.node.router.clock_probes import ClockProbes
+from ticketing.node.router.cluster_version import ClusterVersion
 from ticketing.node.router.cover_inbox import CoverInbox
 from ticketing.node.router.dispatch import PeerFrame, PeerRouter
 from ticketing.node.router.handshakes import Handshakes
@@ -166,6 +167,7 @@ class Node:
             on_formed=self._formed,
             start_over=self.shutdown.start_over,
         )
+        self._cluster_version = ClusterVersion(local, shell, peers, leadership)
         observed = RollbackDetector()
         self.handshakes = Handshakes(
             local,
@@ -176,6 +178,7 @@ class Node:
             self.bootstrap,
             self.rejoin,
             self.shutdown,
+            self._cluster_version,
         )
         self.raft_inbox = RaftInbox(local, peers, iteration, leadership, self.bootstrap, observed)
         link_events = LinkEvents(
@@ -390,6 +393,7 @@ class Node:
 
     def _resume(self, resumed: Resumed, now_ns: int) -> None:
         header, state, settings = resumed.header, resumed.state, self.local.settings
+        self._cluster_version.raise_to(header.format, "the saved state")
         raft = Raft.resume(header.member, resumed.log, settings.raft, self._rng, now_ns)
         member = MemberState(raft, state)
         member.resumed_term, member.after_outage = raft.term, True
@@ -605,7 +609,7 @@ class Node:
         return self._status.status(membership, loop, self.shutdown)
 
     def reload(self, settings: NodeSettings) -> None:
-        """Use new tokens, peer secrets and nodes. A session closes if it loses its secret, name or some scope."""
+        """Use the settings that need no restart. A session closes if it loses its secret, name or some scope."""
         self.node_lists.reload(settings, self.iteration.begin())
         self.clients.reload(settings)
         for peer in self.peers.reachable():
@@ -613,6 +617,7 @@ class Node:
                 peer.facts.incarnation, PeerKind.TOKENS, self.clients.tokens.report(new_link=False)
             )
         self.peers.secrets = settings.peer_secrets
+        self._cluster_version.raise_to(settings.cluster_version, "node.toml")
 
     def admin_secret_removed(self, secret: str) -> bool:
         """Return whether a peer's newer files lack an admin token of this node."""

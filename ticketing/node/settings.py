@@ -13,6 +13,7 @@ from ticketing.locks.manager.admission.capacity import ManagerLimits
 from ticketing.node.state_files import LeaseBound, StoredCover
 from ticketing.protocol.rights import Rights
 from ticketing.raft.types import MIB, RaftSettings
+from ticketing.releases import FINISHED
 from ticketing.reports.models import SESSIONS_DEFAULT
 from ticketing.units import MS, SECOND
 
@@ -185,6 +186,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     limits: NodeLimits = NodeLimits()
     snapshot_bytes_per_s: int = 64 * MIB
     version: str = ""
+    cluster_version: int = FINISHED
+    """The value in `node.toml`, whose default is `UNFINISHED`. `LocalProcess` has the version in force."""
     admin_secrets: tuple[str, ...] = ()
     """Every admin token, also the read-only ones, so that nodes can compare their tokens."""
     token_revision: int = 0

@@ -297,6 +297,7 @@ class Service:
                 token_revision=fresh.node.token_revision,
                 peer_secrets=fresh.node.peer_secrets,
                 refuse_legacy_clients=fresh.node.refuse_legacy_clients,
+                cluster_version=fresh.node.cluster_version,
             )
             self.settings = msgspec.structs.replace(
                 self.settings,

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.cluster import checkout
+from tests.support.cluster import as_if_upgraded, checkout
 from tests.support.releases import RELEASES
 from tests.support.sampling import sample
 from tests.support.waiting import until_sync
@@ -24,6 +24,7 @@ def release():
 @pytest.fixture
 def older(cluster, release):
     program = str(checkout(RELEASES[release]))
+    as_if_upgraded(cluster.path)
     cluster.ok("node", "start", "--all", "--detach", PYTHONPATH=program)
     return lambda *words: cluster.ok(*words, PYTHONPATH=program)
 

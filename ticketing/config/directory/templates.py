@@ -13,6 +13,7 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_models import PushTable
 from ticketing.inputs.layout import REMOTE_FOLDER
 from ticketing.node.settings import NodeSpec
+from ticketing.releases import FINISHED
 
 _FILE = NodeFile(node=NodeTable(place=""), cluster=ClusterTable(nodes=()))
 """A `node.toml` with every default."""
@@ -71,6 +72,8 @@ def node_toml(
 {_INSECURE if insecure else ""}
 # This section must be identical on all nodes.
 [cluster]
+# The cluster uses the formats of 2.0, and refuses older nodes. `ticketing finish-upgrade` raises this number.
+{_keys(cluster_version=FINISHED)}
 # A label that `ticketing status`, `ticketing top` and every confirmation show.
 {"" if name else "# "}{_keys(name=name or "production")}
 # The leader grants locks only while a majority of wall clocks are within half of this value of its own.

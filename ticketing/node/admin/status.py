@@ -111,6 +111,8 @@ class StatusReporter:
             format=STATUS_FORMAT,
             version=settings.version,
             feature_level=features.CURRENT,
+            cluster_version=local.cluster_version,
+            configured_cluster_version=settings.cluster_version,
             place=spec.name,
             standalone=settings.standalone,
             incarnation=str(local.incarnation),

@@ -12,6 +12,7 @@ from ticketing.node.membership.rejoin_driver import RejoinDriver
 from ticketing.node.membership.shutdown import Shutdown
 from ticketing.node.peers.handshake import LinkFailure, LinkIdentity, LinkPeer, Refusal
 from ticketing.node.peers.rollback_detection import Baseline, ReportedState, RollbackDetector
+from ticketing.node.router.cluster_version import ClusterVersion
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess, MemberState
 
@@ -28,6 +29,7 @@ class Handshakes:
     _bootstrap: BootstrapDriver
     _rejoin: RejoinDriver
     _shutdown: Shutdown
+    _cluster_version: ClusterVersion
     _in_other_domain: set[str] = field(default_factory=set)
     """The nodes that have answered from another domain since this member resumed."""
 
@@ -48,6 +50,7 @@ class Handshakes:
             local.spec.peer,
             local.resumes,
             self._bootstrap.first_token() if settings.recover_with_majority else 0,
+            local.cluster_version,
         )
 
     def is_retired(self, facts: LinkIdentity) -> bool:
@@ -92,6 +95,8 @@ class Handshakes:
 
     def handshake_failed(self, name: str, failure: LinkFailure, remote: str) -> None:
         """Handle a failed handshake."""
+        if failure.reason == Refusal.CHANGED and failure.peer is not None:
+            self._cluster_version.raise_to(failure.peer.facts.cluster_version, failure.peer.place)
         if failure.reason == Refusal.RETIRED and failure.by_peer:
             self._node_lists.retire(name or "another node")
             if self._node_lists.must_exit(self._shell.elapsed_ns()):

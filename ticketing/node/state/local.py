@@ -64,6 +64,7 @@ class LocalProcess:
 
     __slots__ = (
         "active_ns",
+        "cluster_version",
         "incarnation",
         "joining_domain",
         "member",
@@ -87,6 +88,8 @@ class LocalProcess:
         """The id of the domain that has accepted this process, while its record is being written."""
         self.retirement = ""
         """Why the node list excludes this installation, or "". Only `NodeLists` sets it."""
+        self.cluster_version = settings.cluster_version
+        """The version in force, which can be above that of the settings. Only `ClusterVersion` raises it."""
 
     @property
     def me(self) -> Member:
