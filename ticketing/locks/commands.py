@@ -75,9 +75,20 @@ class Grant(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
     name: str
     waited_ms: int = UNKNOWN_WAIT
 
+    weight = 1  # It has no annotation, so it is no field of the encoding.
+
 
 class GrantAnyLimit(Grant, frozen=True, array_like=True, tag=6, gc=False):
     """A `Grant` to a reader, or of a permit whose holders have other limits. A plain `Grant` has no effect there."""
+
+
+class GrantWeighted(GrantAnyLimit, frozen=True, array_like=True, tag=7, gc=False):
+    """Grants `weight` permits under one fencing token, or none.
+
+    It has its own tag, because a node of 1.10 would skip a new field and count one permit. Such a node stops on it.
+    """
+
+    weight: int = 1
 
 
 class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
@@ -86,4 +97,4 @@ class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False
     floor: int
 
 
-LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit | RaiseTokens
+LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit | GrantWeighted | RaiseTokens

@@ -9,7 +9,7 @@ from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager import inspections
 from ticketing.protocol import frames
 from ticketing.protocol.fields import HOLDERS_LISTED_MAX, SHARED, WATCH_S
-from ticketing.protocol.inspection import HolderInfo, parse_state
+from ticketing.protocol.inspection import HolderInfo, KeyInfo, parse_state
 from ticketing.protocol.rights import Rights
 
 every_kind = pytest.mark.parametrize(("keys", "limit"), [(b"k", 0), (b"j k", 0), (b"k", 2), (b"k", SHARED)])
@@ -77,7 +77,7 @@ def test_inspection_waits_for_a_barrier_and_proposes_nothing(harness, watcher):
     harness.run()
     harness.propose()
     assert (harness.take_replies(watcher), harness.log) == ([], [])
-    assert states(harness, watcher) == [(b"k", 0, 0, 0, b"", ())]
+    assert states(harness, watcher) == [KeyInfo(b"k", 0, 0, 0, b"", ())]
 
 
 def test_any_holder_can_be_found_beyond_those_listed(harness, client, watcher):

@@ -22,7 +22,7 @@ def test_owners_and_limits_agree_with_the_records(most):
             table.apply([GrantAnyLimit((b"s",), draw.randint(50, 52), draw.randint(1, 9), 9, 0, "")], 0)
         held, limits = list(table.held.values()), table.held.semaphores[b"s"].limits
         asked = {each.limit for each in held}
-        assert (limits.holders, limits.smallest) == (len(held), min(asked))
+        assert (limits.used, limits.smallest) == (len(held), min(asked))
         for owner in range(1, 10):
             assert table.held.find_owner(b"s", owner) in (
                 [one for one in held if one.owner == owner] or [None]

@@ -22,16 +22,22 @@ RENEWAL_NS: Final = 10 * SECOND
 """How long a lapsed call has to send its next request. A client needs one round trip, unless it stalls."""
 LAPSED_PER_SLICE: Final = 2_000
 
+_Kind = tuple[tuple[bytes, ...], str, int, bool, int]
+"""What the calls of one row share: keys, token name, limit, whether they were cancelled, and weight."""
+
 
 class EndedCalls:
     """One call that gave up, or several alike. `ended_ns` is the latest end, and `waited_ns` the sum of the waits."""
 
-    __slots__ = ("calls", "cancelled", "ended_ns", "keys", "label", "limit", "waited_ns")
+    __slots__ = ("calls", "cancelled", "ended_ns", "keys", "label", "limit", "waited_ns", "weight")
 
-    def __init__(self, keys: tuple[bytes, ...], label: str, limit: int, cancelled: bool) -> None:
+    def __init__(
+        self, keys: tuple[bytes, ...], label: str, limit: int, cancelled: bool, weight: int = 1
+    ) -> None:
         self.keys = keys
         self.label = label
         self.limit = limit
+        self.weight = weight
         self.cancelled = cancelled
         self.calls = self.waited_ns = self.ended_ns = 0
 
@@ -41,7 +47,7 @@ class GiveUps:
 
     def __init__(self) -> None:
         self._rows: list[EndedCalls] = []
-        self._bulk: dict[tuple[tuple[bytes, ...], str, int, bool], EndedCalls] = {}
+        self._bulk: dict[_Kind, EndedCalls] = {}
         self._singles_left = ROWS_PER_S
         self._second_ends_ns = 0
         self._lapsed: deque[tuple[Waiter, bytes]] = deque()
@@ -56,21 +62,21 @@ class GiveUps:
         if self._singles_left:
             self._singles_left -= 1
             label = holder_label(session.name, session.rights.name, waiter.note)
-            row = EndedCalls(keys, label, limit, cancelled)
+            row = EndedCalls(keys, label, limit, cancelled, waiter.weight)
             self._rows.append(row)
         else:
-            row = self._bulk_row((keys, session.rights.name, limit, cancelled))
+            row = self._bulk_row((keys, session.rights.name, limit, cancelled, waiter.weight))
         row.ended_ns = max(row.ended_ns, ended_ns) if row.calls else ended_ns
         row.calls += 1
         row.waited_ns += max(0, ended_ns - waiter.began_ns)
 
-    def _bulk_row(self, kind: tuple[tuple[bytes, ...], str, int, bool]) -> EndedCalls:
+    def _bulk_row(self, kind: _Kind) -> EndedCalls:
         if kind not in self._bulk and len(self._bulk) >= ROWS_PER_S:
-            kind = ((), "", 0, kind[3])
+            kind = ((), "", 0, kind[3], 1)
         row = self._bulk.get(kind)
         if row is None:
-            keys, token_name, limit, cancelled = kind
-            row = self._bulk[kind] = EndedCalls(keys, holder_label("", token_name), limit, cancelled)
+            keys, token_name, limit, cancelled, weight = kind
+            row = self._bulk[kind] = EndedCalls(keys, holder_label("", token_name), limit, cancelled, weight)
         return row
 
     def take(self, now_ns: int) -> list[EndedCalls]:

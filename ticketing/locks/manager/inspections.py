@@ -43,6 +43,7 @@ class Inspection(Request):
         super().__init__(INSPECT, session, ident, key)
         self.version = version
         self.token = token
+        """The request's field, which may include READS_WEIGHTS."""
         self.read_ns = read_ns
         self.at_once = version == frames.AT_ONCE
         """It does not wait for a change, or no longer."""

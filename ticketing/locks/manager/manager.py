@@ -197,9 +197,10 @@ class LockManager:
             except ValueError:
                 self._replies.unsupported(waiter, keys[0])
                 return
-            key, waiter.first_us = keys[0], first_us
+            key, waiter.first_us, weight = keys[0], first_us, 1
             if options is not None:
-                if options.weight != 1:
+                weight = options.weight
+                if weight != 1 and not self.weights_allowed:
                     self._replies.unsupported(waiter, key)
                     return
                 waiter.holds, waiter.note = options.holds, options.note
@@ -208,10 +209,10 @@ class LockManager:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
                 waiter.began_ns = read_ns - min(age_ns, AGE_MAX_NS)
                 self._stats.give_ups.renew(first_us, key)
-            if limit or len(keys) > 1:
+            if limit or len(keys) > 1 or weight != 1:
                 other_limits = options is not None and options.other_limits
-                waiter.group = Group(tuple(keys), limit, other_limits)
-                valid = valid and is_valid_group(keys, limit)
+                waiter.group = Group(tuple(keys), limit, other_limits, weight)
+                valid = valid and is_valid_group(keys, limit, weight)
         # Owner 0 is out of range because it means "no new owner" in a command.
         if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner or not valid:
             self._replies.busy(waiter, key, "busy_range")
@@ -292,7 +293,7 @@ class LockManager:
     ) -> None:
         """Handle `I`. The caller must have checked that `key` is in the session's scope."""
         assert self._first_token
-        self._inspections.add(Inspection(session, ident, key, version, token & ~frames.READS_WEIGHTS, now_ns))
+        self._inspections.add(Inspection(session, ident, key, version, token, now_ns))
 
     def revoke(self, command: Revoke, done: Callable[[int], None], now_ns: int) -> None:
         """Release a lock for an operator. `done` receives the outcome from `LockTable.apply`, or LOST."""

@@ -43,7 +43,7 @@ TIMEOUT: Final = 7
 
 
 def max_holders(limit: int) -> int:
-    """Return how many holders a request with this limit tolerates on a key, itself included."""
+    """Return the total weight that a request with this limit tolerates on a key, its own included."""
     return 1 if limit == EXCLUSIVE else limit
 
 
@@ -62,13 +62,17 @@ class Group:
     - A reader has the limit SHARED. It shares its key with other readers, and queues together with locks and key sets.
     """
 
-    __slots__ = ("keys", "limit", "other_limits", "waiters")
+    __slots__ = ("keys", "limit", "other_limits", "waiters", "weight")
 
-    def __init__(self, keys: tuple[bytes, ...], limit: int, other_limits: bool = False) -> None:
+    def __init__(
+        self, keys: tuple[bytes, ...], limit: int, other_limits: bool = False, weight: int = 1
+    ) -> None:
         self.keys = keys
         self.limit = limit
         self.other_limits = other_limits
         """The request queues although the semaphore is in use with another limit."""
+        self.weight = weight
+        """How many permits the request takes. Only a semaphore's can be above 1."""
         self.waiters: list[Waiter] = []
         """While queued: the request's waiter on the first key, then a copy of it on each other key."""
 
@@ -160,6 +164,11 @@ class Waiter:
     def limit(self) -> int:
         """The limit on the wire: EXCLUSIVE for a lock or key set, SHARED for a reader, otherwise a semaphore's."""
         return EXCLUSIVE if self.group is None else self.group.limit
+
+    @property
+    def weight(self) -> int:
+        """How many permits the request takes. It is 1 for every other kind of request."""
+        return 1 if self.group is None else self.group.weight
 
     @property
     def entries(self) -> list[Waiter]:

@@ -31,7 +31,7 @@ COUNTERS = (
     "cancelled_owner",
     "not_held",
     "conflict",  # the name is in use with another limit
-    "unsupported",  # the request has an unknown option
+    "unsupported",  # the request has an unknown option, or a weight before the upgrade is finished
     "inspected",
     "busy_inspections",
     "busy_range",

@@ -13,6 +13,7 @@ from ticketing.locks.table.index import HeldKeys
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import owner_id_of
 from ticketing.protocol.fields import HOLDERS_LISTED_MAX, SHARED
+from ticketing.protocol.frames import READS_WEIGHTS
 from ticketing.protocol.inspection import HolderInfo, KeyInfo
 from ticketing.units import MS
 
@@ -37,6 +38,7 @@ class WaiterView(NamedTuple):
     limit: int = 0
     """A semaphore's limit, SHARED for a reader, otherwise 0."""
     note: str = ""
+    weight: int = 1
 
 
 class QueuePage(NamedTuple):
@@ -96,6 +98,7 @@ def view_of(waiter: Waiter) -> WaiterView:
         waiter.session.rights.name,
         waiter.limit,
         waiter.note,
+        waiter.weight,
     )
 
 
@@ -155,20 +158,29 @@ def key_info(
     now_ns: int,
     wall_ms: int,
 ) -> KeyInfo:
-    """Describe a key to a session, without any key outside its scope. A nonzero `token` selects one holder."""
+    """Describe a key to a session, without any key outside its scope. `token` is the field of the `I` request."""
+    reads_weights, token = token >= READS_WEIGHTS, token % READS_WEIGHTS
     records: list[LockRecord | None] = [held.get(key)]
-    count = int(key in held)
+    count, weight_sum = int(key in held), 0
     if key in held.semaphores:
         permits = held.semaphores[key].permits
         records, count = list(islice(permits.values(), HOLDERS_LISTED_MAX)), len(permits)
+        weight_sum = held.semaphores[key].limits.used if reads_weights else 0
     if token:
-        records = [held.find(key, token)]
-    holders = tuple(
-        _holder_info(record, session, now_ns, wall_ms) for record in records if record is not None
-    )
+        named = held.find(key, token)
+        # A library that knows no weights would adopt a weighted grant, and then fence only its lowest slot.
+        records = [named] if named is not None and (reads_weights or not named.mask) else []
+    holders: list[HolderInfo] = []
+    for record in records:
+        if record is not None:
+            holder = _holder_info(record, session, now_ns, wall_ms)
+            if reads_weights and record.mask:
+                holder = holder._replace(weight=record.weight, mask=record.mask if token else 0)
+            holders.append(holder)
     state, blocker = keys.states.get(key), blocked_by(held, keys, key)
     visible = blocker if blocker is not None and session.rights.allows(blocker) else b""
-    return KeyInfo(key, version_of(held, key), count, 0 if state is None else state.waiting, visible, holders)
+    waiting = 0 if state is None else state.waiting
+    return KeyInfo(key, version_of(held, key), count, waiting, visible, tuple(holders), weight_sum)
 
 
 def _holder_info(held: LockRecord, session: ManagerSession, now_ns: int, wall_ms: int) -> HolderInfo:

@@ -146,6 +146,17 @@ class GroupRecord(LockRecord):
 
 
 @mypyc_attr(acyclic=True)
+class WeightedRecord(GroupRecord):
+    """Several permits of one semaphore. `slot` is the lowest of its slots, and the record is stored under that one.
+
+    It is a class of its own so that other records need no memory for these fields.
+    """
+
+    mask: int = 0
+    weight: int = 1
+
+
+@mypyc_attr(acyclic=True)
 class Ended:
     """A grant that has ended, with what the history needs to know of its end."""
 

@@ -8,11 +8,12 @@ from heapq import heappop, heappush
 import msgspec
 
 from ticketing.locks.table.cancelled_owners import CancelledOwners
-from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, permit_key
+from ticketing.locks.table.record import DETACHED, GroupRecord, LockRecord, WeightedRecord, permit_key
+from ticketing.locks.table.semaphore import lowest_slot
 from ticketing.locks.table.snapshot import HeldRecord
 from ticketing.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.locks.table.table import ADMIN_IDS_MAX, LockTable
-from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
+from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group, parse_mask
 from ticketing.units import RATE_PER_MILLE
 
 _decoder = msgspec.msgpack.Decoder(list[HeldRecord])
@@ -94,7 +95,9 @@ class SnapshotLoader:
             raise BadSnapshot(f"invalid record {key!r}: lease {lease}, owner {owner}, renewal {renewal}")
         age_ns = max(0, self._sender_clock_ns - stamp_ns)
         own_stamp_ns = self._receipt_ns - age_ns * RATE_PER_MILLE // 1000
-        kind = GroupRecord if b"\n" in key else LockRecord
+        kind: type[LockRecord] = LockRecord
+        if b"\n" in key:
+            kind = WeightedRecord if key.count(b"\n") == 3 else GroupRecord
         held = kind(key, token, renewal, owner, table.share_name(name), lease, granted_wall_ms, own_stamp_ns)
         self._last_token = token
         if isinstance(held, GroupRecord):
@@ -112,13 +115,20 @@ class SnapshotLoader:
         """Unpack the key field that `record_of` wrote, and insert the record."""
         index = self._table.held
         try:
-            keys, limit, slot = held.key.split(b"\n")
+            lines = held.key.split(b"\n")
+            if isinstance(held, WeightedRecord):
+                held.mask = parse_mask(lines.pop())
+                held.weight = held.mask.bit_count()
+            keys, limit, slot = lines
             held.keys, held.limit, held.slot = tuple(keys.split(b" ")), int(limit), int(slot)
         except ValueError as error:
             raise BadSnapshot(f"invalid key set or permit {held.key!r}") from error
         held.key = permit_key(held.keys[0], held.slot) if held.limit else held.keys[0]
-        valid = is_valid_group(held.keys, held.limit) and 0 <= held.slot < max(1, held.limit)
-        if not valid or held.key in index or not index.can_grant(held.keys, held.limit):
+        if (
+            not _is_well_formed(held)
+            or index.taken_slots(held.keys[0]) & (held.mask or 1 << held.slot)
+            or not index.can_grant(held.keys, held.limit, held.weight)
+        ):
             raise BadSnapshot(f"invalid or overlapping key set or permit {held.key!r}")
         index.add_group(held)
 
@@ -156,3 +166,13 @@ class SnapshotLoader:
                 if work >= limit:
                     yield
                     work = 0
+
+
+def _is_well_formed(held: GroupRecord) -> bool:
+    if not is_valid_group(held.keys, held.limit, held.weight) or not 0 <= held.slot < max(1, held.limit):
+        return False
+    if isinstance(held, WeightedRecord):
+        return (
+            held.weight > 1 and lowest_slot(held.mask) == held.slot and held.mask.bit_length() <= held.limit
+        )
+    return True

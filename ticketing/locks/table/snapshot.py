@@ -21,10 +21,12 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def record_of(held: LockRecord) -> HeldRecord:
-    """Return a record in its wire form. A group's key field is three lines: its keys, limit and slot."""
+    """Return a record in its wire form. A group's key field has a line each for its keys, limit, slot and any mask."""
     key = held.key
     if isinstance(held, GroupRecord):
         key = b"%b\n%d\n%d" % (b" ".join(held.keys), held.limit, held.slot)
+        if held.mask:
+            key += b"\n%x" % held.mask
     return (
         key,
         held.token,

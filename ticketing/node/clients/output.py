@@ -7,12 +7,6 @@ from ticketing.node.session import ClientSession
 from ticketing.node.shell import Shell
 from ticketing.protocol import frames
 
-_GRANT_HEADERS = {
-    frames.GRANTED: frames.GRANTED_HEADER,
-    frames.GRANTED_WAITED: frames.GRANTED_WAITED_HEADER,
-    frames.PERMIT: frames.PERMIT_HEADER,
-}
-
 
 class SessionOutput:
     """Collects frames in `session.out`, and writes them once per iteration."""
@@ -66,7 +60,7 @@ class SessionOutput:
         """
         sessions = []
         for session in self.dirty:
-            others = [frame for frame in session.out if frame[0] not in _GRANT_HEADERS]
+            others = [frame for frame in session.out if frame[0] not in frames.GRANT_HEADERS]
             if len(others) < len(session.out):
                 session.out[:] = others
                 sessions.append(session)
@@ -79,11 +73,10 @@ class SessionOutput:
             return
         out = session.out
         for position, frame in enumerate(out):
-            header = _GRANT_HEADERS.get(frame[0])
-            if header is None:
+            grant = frames.grant_in(frame)
+            if grant is None:
                 continue
-            token, owner = header.unpack_from(frame)[1:3]
-            key = frame[header.size : -1]
+            token, owner, key = grant
             if holds.find(key, token) is None:
                 self._counters["overtaken"] += 1
                 out[position] = frames.encode_timeout(owner, key)

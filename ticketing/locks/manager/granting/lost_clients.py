@@ -49,9 +49,9 @@ AHEAD_NS: Final = 800 * MS
 AHEAD_LEASES_MAX: Final = 1_000
 """Bounds the work of one tick. The waiters for further leases are probed at the expiry."""
 AHEAD_WAITERS: Final = 4
-"""The waiters probed for each of those leases."""
+"""The waiters probed for each of those leases, and one more for each further permit that it frees."""
 AHEAD_READERS: Final = 64
-"""The same if a reader is next, because readers are granted together."""
+"""The same if a reader is next, because readers are granted together. No lease gets more."""
 LAST_CHANCE_VISITS: Final = 64
 """Bounds the searches of a queue that a last chance needs."""
 VISITS_PER_SLICE = 2_000
@@ -206,9 +206,10 @@ class LostClients:
         # Several permits of one key can expire together. Each continues in the queue where the last one stopped.
         unprobed: dict[bytes, Waiter | None] = {}
         for held in self._table.overdue(now_ns + AHEAD_NS, AHEAD_LEASES_MAX):
+            count = min(AHEAD_WAITERS + held.weight - 1, AHEAD_READERS)
             for key in held.keys:
                 waiter = unprobed.get(key, self._states[key].first) if key in self._states else None
-                for _ in range(AHEAD_READERS if waiter and waiter.limit == SHARED else AHEAD_WAITERS):
+                for _ in range(AHEAD_READERS if waiter and waiter.limit == SHARED else count):
                     if waiter is None:
                         break
                     if waiter.session.liveness != UNCHECKABLE:

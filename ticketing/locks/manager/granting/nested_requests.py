@@ -3,6 +3,8 @@
 For example, A reads a key, and writer W queues behind it. A then calls a function that reads the same key. In queue
 order that request would wait for W, which waits for A: a deadlock. The request names A's grant, so the leader finds
 the cycle and lets it pass W. A reader who holds nothing still waits behind W, so W cannot starve.
+
+A waiter for several permits is like that writer: it can keep permits free that a holder needs before it can release.
 """
 
 from __future__ import annotations
@@ -77,7 +79,7 @@ class Passing:
         return bool(request.holds) and request in self._awaited(first, state, now_ns)
 
     def count_round(self, first: Waiter) -> None:
-        """Record that a waiter is being passed. A round lasts while any grant from before it blocks the waiter."""
+        """Record that a waiter is being passed. A round lasts while the grants from before it block the waiter."""
         first, passed = first.entries[0], self._waiters.nested.passed
         rounds = self._rounds(first)
         if rounds > passed.get(first, (0, 0))[0]:
@@ -85,8 +87,8 @@ class Passing:
 
     def _awaited(self, first: Waiter, state: ActiveKey, now_ns: int) -> dict[Waiter, None]:
         """Return the requests that may pass `first` because it waits for them."""
-        # A semaphore's waiter needs only one of the holders to finish, so it is never passed.
-        if first.limit or not first.entries or first is state.try_waiter:
+        # A waiter for one permit needs only one of the holders to finish, so it is never passed.
+        if (first.limit and first.weight == 1) or not first.entries or first is state.try_waiter:
             return {}
         first = first.entries[0]
         self.rechecks.setdefault(state.key, now_ns + RECHECK_NS)
@@ -97,8 +99,48 @@ class Passing:
                 if not self._searches:
                     self._waiters.unblocked[state] = None
                 return {}
+            if first.limit and not self._suffice_to_block(self._permits_of_waiters(state.key), first):
+                return {}  # The holders that wait for nothing can make room.
             self._searches[first] = self._search(first)
         return self._searches[first]
+
+    def _permits_of_waiters(self, name: bytes) -> list[LockRecord]:
+        """Return the grants of a semaphore whose holders have a waiting request, or may have one."""
+        semaphore, nested = self._table.held.semaphores.get(name), self._waiters.nested
+        if semaphore is None:
+            return []
+        self._steps_left -= min(len(semaphore.permits), len(nested.by_held_token)) // 16
+        tokens = {
+            token
+            for token in semaphore.permits.keys() & nested.by_held_token.keys()
+            if any(waiter.session.rights.allows(name) for waiter in nested.by_held_token[token])
+        }
+        if nested.holding_more:
+            requests = list(islice(nested.holding_more, SEARCH_MAX))
+            holders = list(islice(semaphore.permits.values(), SEARCH_MAX))
+            self._steps_left -= (len(holders) + len(requests)) // 4
+            clients = {(one.session.name, one.session.rights.name) for one in requests}
+            tokens.update([held.token for held in holders if (held.name, held.token_name) in clients])
+        self._steps_left -= len(tokens) // 4
+        return [semaphore.permits[token] for token in tokens]
+
+    def _permits_before(self, name: bytes, token: int) -> list[LockRecord]:
+        """Return the grants of a semaphore that are older than a fencing token."""
+        found: list[LockRecord] = []
+        if name in self._table.held.semaphores:
+            for held in self._table.held.semaphores[name].permits.values():
+                if held.token >= token:
+                    break
+                found.append(held)
+        self._steps_left -= len(found) // 8
+        return found
+
+    def _suffice_to_block(self, permits: list[LockRecord], waiter: Waiter) -> bool:
+        """Return whether these grants would leave no room for a waiter, even if all others ended."""
+        used, smallest = waiter.weight, waiter.limit
+        for held in permits:
+            used, smallest = used + held.weight, min(smallest, held.limit)
+        return used > smallest
 
     def _search(self, start: Waiter) -> dict[Waiter, None]:
         """Return the waiting requests that `start` waits for, directly or through others."""
@@ -151,5 +193,10 @@ class Passing:
         states = [entry.state for entry in waiter.entries if entry.state and entry.state.first is entry]
         if len(states) < len(waiter.entries):
             return rounds  # It waits for older waiters anyway, and each of them may need to pass it.
+        if waiter.limit:
+            # An old grant that leaves room for the waiter must not keep the round open, or passing would never end.
+            return rounds + (
+                not self._suffice_to_block(self._permits_before(states[0].key, first_token), waiter)
+            )
         tokens = filter(None, (self._table.held.oldest_token(state.key) for state in states))
         return rounds + (min(tokens, default=-1) >= first_token)

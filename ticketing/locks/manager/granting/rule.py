@@ -36,18 +36,19 @@ class GrantRule:
         """Apply the grant rule to a live waiter. `ending` is a grant that the same command would end.
 
         A request is granted when, on each of its keys:
-        1. the key has fewer holders than the smallest limit among the request and those holders;
+        1. the weights of the request and the holders add up to at most the smallest of their limits;
         2. the key is not paused, and does not doubt that the request's client is alive; and
         3. the request is first in the queue, or the first waiter is waiting for the request's caller.
         """
         limit = max_holders(waiter.limit)
+        added = waiter.weight if ending is None else waiter.weight - ending.weight
         entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
         for _, state in entries:
             if state in self._lost.in_doubt and self._lost.holds_back(waiter, state, now_ns):
                 return WAIT
         for _, state in entries:
-            holders, smallest = self._groups.occupancy(state)
-            if holders - (ending is not None) >= min(limit, smallest) or state.key in self._paused:
+            used, smallest = self._groups.occupancy(state)
+            if used + added > min(limit, smallest) or state.key in self._paused:
                 return WAIT
         passed = []
         for entry, state in entries:
@@ -65,14 +66,14 @@ class GrantRule:
     def sharers_ahead(self, waiter: Waiter) -> list[Waiter]:
         """Return the readers or permits ahead of a waiter, in order, if its key has room for them and for it."""
         assert waiter.state is not None
-        holders, smallest = self._groups.occupancy(waiter.state)
-        smallest = min(smallest, waiter.limit)
+        used, smallest = self._groups.occupancy(waiter.state)
+        used, smallest = used + waiter.weight, min(smallest, waiter.limit)
         found: list[Waiter] = []
         other = waiter.ahead
         while other is not None:
             found.append(other)
-            smallest = min(smallest, other.limit)
-            if holders + len(found) >= smallest or len(found) > LAST_CHANCE_VISITS:
+            used, smallest = used + other.weight, min(smallest, other.limit)
+            if used > smallest or len(found) > LAST_CHANCE_VISITS:
                 return []
             other = other.ahead
         return found[::-1]
@@ -83,9 +84,10 @@ class GrantRule:
             return False
         entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
         for entry, state in entries:
-            holders, smallest = self._groups.occupancy(state)
-            blocked = holders >= min(max_holders(waiter.limit), smallest) or state.key in self._paused
-            if blocked or not self._lost.has_last_chance(entry, state, now_ns, sharing=holders > 0):
+            used, smallest = self._groups.occupancy(state)
+            if used + waiter.weight > min(max_holders(waiter.limit), smallest) or state.key in self._paused:
+                return False
+            if not self._lost.has_last_chance(entry, state, now_ns, sharing=used > 0):
                 return False
         if not self._fronts.check_live(waiter, waiter.due_ns - 1):
             return False
@@ -95,8 +97,8 @@ class GrantRule:
 
     def choose(self, state: ActiveKey, now_ns: int) -> Waiter | None:
         """Return the waiter of this key that the rule grants now; or None, or UNDECIDED."""
-        holders, smallest = self._groups.occupancy(state)
-        first = self._fronts.first(state, now_ns) if holders < smallest else None
+        used, smallest = self._groups.occupancy(state)
+        first = self._fronts.first(state, now_ns) if used < smallest else None
         if first is None or first is UNDECIDED:
             return first
         self._passing.forget_searches()

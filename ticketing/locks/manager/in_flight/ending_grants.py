@@ -24,27 +24,27 @@ class EndingGrants:
         self.names: dict[bytes, tuple[bytes, ...]] = {}
         """For each set or permit whose end is in flight, by the record's key: the names whose queues it affects."""
         self.leaving: dict[bytes, int] = {}
-        """By name: the number of sets, permits and readers that are certain to end without a hand-over."""
+        """By name: the total weight of the sets, permits and readers that are certain to end without a hand-over."""
         self.followed: dict[bytes, ActiveKey] = {}
         """By key: the state of an end in flight, after the key's own state has moved on to the next grant."""
         self._quotas = quotas
-        self._certain: set[bytes] = set()
+        self._certain: dict[bytes, int] = {}  # the weight by the record's key
 
     def group_proposed(self, state: ActiveKey, held: LockRecord) -> None:
         """Record the command that was just proposed to end a set or permit."""
         self.names[held.key] = held.keys
         if _frees(state):
-            self._certain.add(held.key)
+            weight = self._certain[held.key] = held.weight
             for name in held.keys:
-                add_count(self.leaving, name, 1)
+                add_count(self.leaving, name, weight)
 
     def group_applied(self, key: bytes) -> tuple[bytes, ...]:
         """Forget the end of the set or permit that is stored under `key`, and return its names."""
         names = self.names.pop(key)
         if key in self._certain:
-            self._certain.remove(key)
+            weight = self._certain.pop(key)
             for name in names:
-                add_count(self.leaving, name, -1)
+                add_count(self.leaving, name, -weight)
         return names
 
     def is_freeing(self, state: ActiveKey, held: LockRecord | None) -> bool:

@@ -11,7 +11,6 @@ from ticketing.locks.manager.session import ManagerSession
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import LockRecord
 from ticketing.protocol import frames
-from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.units import MS
 
 WAITED_MS_MAX: Final = 0xFFFF_FFFF
@@ -41,10 +40,12 @@ class Replies:
                 self._dirty.append(session)
 
     def permit(self, waiter: Waiter, held: LockRecord, waited_ms: int, reason: str) -> None:
-        """Reply `P`."""
-        frame = frames.encode_permit(
-            held.token, waiter.owner, held.slot, min(max(waited_ms, 0), WAITED_MS_MAX), held.keys[0]
-        )
+        """Reply `P`, or `Y` for several permits."""
+        waited_ms, mask = min(max(waited_ms, 0), WAITED_MS_MAX), held.mask
+        if mask:
+            frame = frames.encode_permits(held.token, waiter.owner, mask, waited_ms, held.keys[0])
+        else:
+            frame = frames.encode_permit(held.token, waiter.owner, held.slot, waited_ms, held.keys[0])
         self.send(waiter.session, frame, reason)
 
     def conflict(self, waiter: Waiter, key: bytes, limit: int) -> None:
@@ -120,11 +121,5 @@ def grants_in(out: Sequence[bytes]) -> list[tuple[int, bytes]]:
 
     Decoding the buffer when a session ends avoids a separate record per grant, which could go stale.
     """
-    decoder = ReplyDecoder()
-    replies = decoder.feed(b"".join(out))
-    assert decoder.problem is None, decoder.detail
-    return [
-        (token, key)
-        for op, token, _, _, key in replies
-        if op in (frames.GRANTED, frames.GRANTED_WAITED, frames.PERMIT)
-    ]
+    grants = [frames.grant_in(frame) for frame in out]
+    return [(grant[0], grant[2]) for grant in grants if grant is not None]
