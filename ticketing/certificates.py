@@ -27,9 +27,6 @@ _REMEDIES = {
 }
 """What is missing, by OpenSSL's `X509_V_ERR` code. Its own messages name no file."""
 
-STRICT_REMEDY = "upgrade those programs and give them the CA file, or run them on Python 3.12 or older"
-"""What to do about a `strict_warning`."""
-
 Periods = tuple[tuple[int, int], ...]
 """When each certificate of a chain becomes valid and when it expires, in Unix milliseconds. The root comes last."""
 
@@ -46,32 +43,11 @@ class CertificateCheck(NamedTuple):
     periods: Periods = ()
     """Empty if there is an error."""
     expired: bool = False
-    warning: str = ""
-    """The `strict_warning` of a certificate that a node can use, if it has one."""
-    root: bytes = b""
-    """The chain's root in DER format. Empty if there is an error."""
 
     @property
     def expires_ms(self) -> int | None:
         """The earliest expiry in `periods`."""
         return min((ends_ms for _, ends_ms in self.periods), default=None)
-
-    def reason_to_keep(self, current: CertificateCheck) -> str:
-        """Say why a running node must not replace its `current` certificate with this one, or return ""."""
-        if current.error:
-            return ""  # Nothing can get worse, and the new files may bring the right CA.
-        # A renewal is unattended, so it must lock out nobody. Another root is the operator's decision.
-        if self.warning and not current.warning and self.root == current.root:
-            return f"{self.warning}; to use it anyway, upgrade those programs and then restart this node"
-        return self.error
-
-
-def strict_warning(reason: str) -> str:
-    """Name the programs that reject a chain which fails only OpenSSL's strict verification, for this reason."""
-    return (
-        "on Python 3.13 or later, the library, commands and gateway of ticketing 1.8 or older would reject the"
-        f" certificate ({reason})"
-    )
 
 
 class NodeCertificate:
@@ -82,10 +58,7 @@ class NodeCertificate:
         self._load_error = ""
         self._server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._strict_client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        # `ssl.create_default_context` sets this flag.
-        self._strict_client.verify_flags |= ssl.VERIFY_X509_STRICT
-        for context in (self._server, self._client, self._strict_client):
+        for context in (self._server, self._client):
             context.verify_mode = ssl.CERT_REQUIRED
             try:
                 load_ca(context, ca)
@@ -103,7 +76,7 @@ class NodeCertificate:
         if self._load_error:
             return CertificateCheck(self._load_error)
         try:
-            connection, *_ = (self._handshake(self._client, host) for host in dict.fromkeys(hosts))
+            connection, *_ = (self._handshake(host) for host in dict.fromkeys(hosts))
         except ssl.SSLError as error:
             message = f"peers and clients would reject the certificate: {reason_of(error)}"
             if remedy := _REMEDIES.get(getattr(error, "verify_code", 0)):
@@ -114,18 +87,11 @@ class NodeCertificate:
                 f"peers would reject the certificate: subjectAltName must list {hosts[0]} exactly;"
                 " wildcards and the common name do not count"
             )
-        usable = CertificateCheck(
-            "", chain_periods(connection), root=bytes(connection.get_verified_chain()[-1])
-        )
-        try:
-            self._handshake(self._strict_client, hosts[0])
-        except ssl.SSLError as error:
-            return usable._replace(warning=strict_warning(reason_of(error)))
-        return usable
+        return CertificateCheck("", chain_periods(connection))
 
-    def _handshake(self, context: ssl.SSLContext, host: str) -> ssl.SSLObject:
+    def _handshake(self, host: str) -> ssl.SSLObject:
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-        client = context.wrap_bio(to_client, to_server, server_hostname=host)
+        client = self._client.wrap_bio(to_client, to_server, server_hostname=host)
         server = self._server.wrap_bio(to_server, to_client, server_side=True)
         for side in (client, server) * _HANDSHAKE_ROUNDS:
             with contextlib.suppress(ssl.SSLWantReadError):

@@ -4,7 +4,6 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.support.tls_files import (
@@ -12,14 +11,12 @@ from tests.support.tls_files import (
     CA_USAGE,
     HOST,
     INVALID,
-    NOT_STRICT,
     PEM,
     VALID,
     issue,
-    pem,
     write_tls_files,
 )
-from ticketing.certificates import CertificateCheck, NodeCertificate, chain_periods
+from ticketing.certificates import NodeCertificate, chain_periods
 
 
 @pytest.mark.parametrize("case", VALID + INVALID)
@@ -27,7 +24,6 @@ def test_check(tmp_path, case):
     result = NodeCertificate(*write_tls_files(tmp_path, case)).check([HOST])
     assert bool(result.error) == (case in INVALID)
     assert (result.expires_ms is not None) == (case in VALID)
-    assert bool(result.warning) == (case in NOT_STRICT)
 
 
 @pytest.mark.parametrize(("root", "intermediate", "earliest"), [(2, 200, 2), (200, 3, 3), (200, 200, 90)])
@@ -48,27 +44,3 @@ def test_the_expiry_is_found_without_the_private_chain():
 
 def test_every_host_is_checked(tmp_path):
     assert NodeCertificate(*write_tls_files(tmp_path, "plain")).check([HOST, "b.locks.example"]).error
-
-
-def test_an_invalid_certificate_replaces_only_another_invalid_one():
-    invalid, valid = CertificateCheck("expired"), CertificateCheck("", ((0, 1),))
-    assert invalid.reason_to_keep(valid) == "expired"
-    assert not invalid.reason_to_keep(invalid)
-    assert not valid.reason_to_keep(invalid)
-
-
-def test_only_a_change_of_the_root_may_lock_out_strict_clients(tmp_path):
-    ours, theirs = (issue(name, None, CA, CA_USAGE) for name in ("ours", "theirs"))
-    (ca := tmp_path / "ca.pem").write_bytes(pem(ours[0], theirs[0]))
-
-    def checked(root, **form):
-        issuer = issue("intermediate", root, CA, CA_USAGE, **form)
-        leaf, key = issue(HOST, issuer, x509.SubjectAlternativeName([x509.DNSName(HOST)]))
-        (both := tmp_path / "node.pem").write_bytes(pem(key, leaf, issuer[0]))
-        return NodeCertificate(ca, both, both).check([HOST])
-
-    strict, lax = checked(ours), checked(ours, critical=())
-    assert "Python 3.13" in lax.reason_to_keep(strict)
-    assert not checked(theirs, critical=()).reason_to_keep(strict)
-    assert not lax.reason_to_keep(lax)
-    assert not strict.reason_to_keep(lax)

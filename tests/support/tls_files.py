@@ -11,9 +11,7 @@ PEM = serialization.Encoding.PEM
 CA = x509.BasicConstraints(ca=True, path_length=None)
 CA_USAGE = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
 SIGNATURE_USAGE = x509.KeyUsage(True, *[False] * 8)
-NOT_STRICT = ("no key usage", "easy-rsa")
-"""Valid, but their roots fail OpenSSL's strict verification."""
-VALID = ("plain", "intermediate", *NOT_STRICT)
+VALID = ("plain", "intermediate", "no key usage", "easy-rsa")
 INVALID = (
     "wildcard",
     "common name only",

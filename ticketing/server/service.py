@@ -333,9 +333,10 @@ class Service:
             raise ValueError("TLS cannot be switched on or off by a reload; restart the node")
         seen, contexts, certificates = _read_tls(fresh.tls)
         if contexts is not None and self.shell.tls is not None:
-            result = contexts.certificate.check(self._hosts)
-            if reason := result.reason_to_keep(self.shell.tls.certificate.check(self._hosts)):
-                raise ValueError(reason)
+            error = contexts.certificate.check(self._hosts).error
+            # If the present certificate is invalid too, nothing gets worse, and the new files may bring the right CA.
+            if error and not self.shell.tls.certificate.check(self._hosts).error:
+                raise ValueError(error)
         return fresh, seen | fresh.files, contexts, loaded_secrets(fresh) | certificates
 
     async def _watch_files(self) -> None:

@@ -14,7 +14,7 @@ from tests.support.cli_in_process import RunCli
 from tests.support.client_steps import slow_name_server
 from tests.support.fake_admin import FakeAdmin, Reply, Request, error, node_status
 from tests.support.threaded_server import ThreadedServer
-from tests.support.tls_files import HOST, INVALID, NOT_STRICT, VALID, write_tls_files
+from tests.support.tls_files import HOST, INVALID, VALID, write_tls_files
 from ticketing.admin.client import AdminAccess, diagnose_replies
 from ticketing.admin.client import Reply as NodeReply
 from ticketing.admin.errors import AdminError
@@ -364,18 +364,16 @@ def test_diagnosis_and_its_advice_are_shown():
 def test_doctor_applies_the_shared_certificate_check(tmp_path, case):
     write_cluster(plan_cluster(nodes=1, hosts=[HOST], now_ms=1), tmp_path)
     write_tls_files(tmp_path / "node-1/tls", case)
-    finding, *more = checks.certificates([load_node(tmp_path / "node-1")])
+    (finding,) = checks.certificates([load_node(tmp_path / "node-1")])
     assert (finding.level == "fault") == (case in INVALID)
-    assert [each.level for each in more] == ["warning"] * (case in NOT_STRICT)
 
 
 @pytest.mark.parametrize("easy_rsa", [False, True])
-def test_doctor_names_the_clients_that_would_refuse_a_served_chain(tmp_path, monkeypatch, request, easy_rsa):
+def test_doctor_accepts_a_served_chain(tmp_path, monkeypatch, request, easy_rsa):
     monkeypatch.setattr(checks, "probe", probe)
     files = make_authority(tmp_path, easy_rsa=easy_rsa).issue("node", "127.0.0.1")
     server = ThreadedServer(server_context(files.certificate, files.key))
     request.addfinalizer(server.stop)
     access = ACCESS._replace(addrs=(server.address,), token="", tls=str(files.ca))
     found = list(checks.client_ports(access))
-    assert [each.level for each in found if each.code == "ports"] == ["ok"]
-    assert [each.level for each in found if "1.8 or older" in str(each.problem)] == ["warning"] * easy_rsa
+    assert [(each.code, each.level) for each in found] == [("ports", "ok"), ("certificates", "ok")]

@@ -12,7 +12,6 @@ import typer
 from ticketing.admin.details import time_left
 from ticketing.admin.errors import AGENT_HINT
 from ticketing.advice import ERROR, Prose, cmd
-from ticketing.certificates import STRICT_REMEDY
 from ticketing.cli.commands.init import CertFile, KeyFile
 from ticketing.cli.directory_options import DirectoryContext, FilesOnly, Finish, NoPause
 from ticketing.cli.options import Node, Wide, Yes, example, new_app
@@ -321,12 +320,8 @@ def check_files(
     if result.error:
         note = Note(ERROR + f"{result.error}; see {PAGE}#what-to-ask-for")
         return Result(fields, [note], ExitCode.UNHEALTHY)
-    notes = []
-    if result.warning:
-        fields["warning"] = result.warning
-        notes.append(warning(f"{result.warning}; {STRICT_REMEDY}"))
     text = f"A node on {hosts[0]} can use these files."
-    return Result(fields, text, notes=notes, page=done(text))
+    return Result(fields, text, page=done(text))
 
 
 def _open(context: DirectoryContext, *, issuing: bool = True) -> ClusterDirectory:

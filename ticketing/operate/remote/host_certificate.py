@@ -9,7 +9,7 @@ from importlib import resources
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.certificates import STRICT_REMEDY, CertificateCheck, NodeCertificate
+from ticketing.certificates import CertificateCheck, NodeCertificate
 from ticketing.config.external import PAGE, Pair
 from ticketing.config.load import LoadedNode, unreadable
 from ticketing.config.topology import checked_hosts
@@ -107,11 +107,7 @@ def remote_problem(request: Request, target: ssh.Target) -> str:
     if outcome == "unreadable":
         return text
     with contextlib.suppress(ValueError, LookupError, TypeError):
-        result = json.loads(text)
-        problem = str(result["problem"] or "")
-        if warning := result.get("warning"):
-            warn(f"{request.name}: {printable(str(warning))}; {STRICT_REMEDY}")
-        return problem
+        return str(json.loads(text)["problem"] or "")
     warn(
         f"{request.name} can read its certificate and key, but their content is unchecked, because the ticketing"
         f" command on {request.hosts[0]} is missing or older; if the node does not join, read its log"
