@@ -60,6 +60,17 @@ def test_git_does_not_stage_a_token_that_is_written_out(run_cli, tmp_path, stage
     assert staged() == {".gitignore"}
 
 
+@pytest.mark.parametrize("in_repository", [False, True])
+def test_an_unwritable_gitignore_stops_a_token_only_in_a_repository(run_cli, tmp_path, in_repository):
+    (tmp_path / "shared/.gitignore").mkdir(parents=True)  # Not even root can write this.
+    if in_repository:
+        (tmp_path / ".git").mkdir()
+    assert run_cli("init", "--dir", "c")[0] == 0
+    code, _, err = run_cli("token", "add", "--dir", "c", "--files-only", "--out", "shared/token")
+    assert (code != 0, "add /token to this file" in err) == (in_repository, in_repository)
+    assert (tmp_path / "shared/token").exists() != in_repository
+
+
 @pytest.mark.parametrize("form", ["text", "json"])
 @pytest.mark.parametrize(
     "line",

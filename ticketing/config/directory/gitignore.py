@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ticketing.config.edit import replace_file
+from ticketing.inputs.files import read_bytes
+from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.paths import exists
 
 FILE = ".gitignore"
@@ -21,10 +23,19 @@ _SPECIAL = re.compile(rb"[\\*?[ ]")
 
 
 def ignore(folder: Path, names: Iterable[str]) -> None:
-    """Add some files of a folder to its `.gitignore`, and keep what that has. Raises `OSError`."""
+    """Add some files of a folder to its `.gitignore`, and keep what that has.
+
+    A failure raises `ConfigError` only in a git repository. Elsewhere, as in /tmp, the file may be another user's.
+    """
     file = folder / FILE
-    lines = file.read_bytes().splitlines() if exists(file) else []
-    patterns = (b"/" + _SPECIAL.sub(rb"\\\g<0>", os.fsencode(name)) for name in names)
-    if new := [line for line in patterns if line not in lines]:
-        replace_file(file, b"\n".join([*lines, *new, b""]))
-        file.chmod(0o644)
+    new = [b"/" + _SPECIAL.sub(rb"\\\g<0>", os.fsencode(name)) for name in names]
+    try:
+        lines = read_bytes(file).splitlines() if exists(file) else []
+        if new := [line for line in new if line not in lines]:
+            replace_file(file, b"\n".join([*lines, *new, b""]))
+            file.chmod(0o644)
+    except ConfigError as error:
+        if new and any(exists(each / ".git") for each in (folder.resolve() / FILE).parents):
+            problem = f"cannot hide a new secret from git: {error.problems[0].message}"
+            hint = f"add {' and '.join(map(os.fsdecode, new))} to this file, or pass another --out"
+            raise config_error(problem, file=file, hint=hint) from None
