@@ -3,6 +3,7 @@
 import re
 import xml.etree.ElementTree as ET
 from collections import Counter
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Literal
 
@@ -32,6 +33,7 @@ class Failure(Explained):
     """Cases of pytest that must fail, each with the text `error` in its report."""
 
     tests: list[str]
+    """Names of cases, in which `*` stands for any text. Only `*` alone names a file that cannot be imported."""
     error: str
 
 
@@ -81,23 +83,26 @@ class Differences(msgspec.Struct, forbid_unknown_fields=True):
 
     def judge(self, report: Path, folders: list[str]) -> list[str]:
         """Return the problems in pytest's JUnit report. Every listed test in `folders` must have run."""
-        expected = {f"{_module(each.file)}::{test}": each for each in self.failures for test in each.tests}
-        problems, ran = [], set()
+        expected = [(f"{_module(each.file)}::{test}", each) for each in self.failures for test in each.tests]
+        problems, ran, matched = [], False, set()
         for case in ET.parse(report).iter("testcase"):
-            name = f"{case.get('classname')}::{case.get('name')}"
+            module, test = case.get("classname"), case.get("name")
+            name = f"{module}::{test}" if module else f"{test}::"
             if (skip := case.find("skipped")) is not None:
                 if skip.get("message") not in self.skips:
                     problems.append(f"{name} could not run: {skip.get('message')}")
                 continue
-            ran.add(name)
+            ran = True
+            entries = [(pattern, each) for pattern, each in expected if _matches(pattern, name)]
+            matched |= {pattern for pattern, _ in entries}
             errors = [each.text or "" for each in case if each.tag in ("failure", "error")]
-            if name in expected and not errors:
+            if entries and not errors:
                 problems.append(f"stale entry: {name} passes")
-            elif not all(name in expected and expected[name].error in error for error in errors):
+            elif not all(any(each.error in error for _, each in entries) for error in errors):
                 problems.append(f"{name} has a failure that the list does not explain")
-        for name, each in expected.items():
-            if name not in ran and any(map(Path(each.file).is_relative_to, folders)):
-                problems.append(f"stale entry: {name} did not run")
+        for pattern, each in expected:
+            if pattern not in matched and any(map(Path(each.file).is_relative_to, folders)):
+                problems.append(f"stale entry: {pattern} did not run")
         return problems if ran else [*problems, "pytest ran no test"]
 
 
@@ -107,6 +112,10 @@ def read_differences() -> Differences:
 
 def _module(file: str) -> str:
     return file.removesuffix(".py").replace("/", ".")
+
+
+def _matches(pattern: str, name: str) -> bool:
+    return fnmatchcase(name, pattern.replace("[", "[[]"))  # Brackets enclose a case's parameters.
 
 
 def _read(file: Path) -> str:

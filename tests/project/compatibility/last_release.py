@@ -73,6 +73,7 @@ def run(part: Part, tree: Path, differences: Differences, selection: list[str]) 
         return []
     report = tree / "report.xml"
     pytest = [sys.executable, "-m", "pytest", "-q", "--tb=short", f"--junitxml={report}"]
+    pytest += ["--continue-on-collection-errors"]
     pytest += ["--dist=loadfile", f"--numprocesses={part.workers}", *(selection or part.folders.split())]
     code = subprocess.call(pytest, cwd=tree, env=environment)
     if code not in (0, 1) or not report.exists():

@@ -34,6 +34,22 @@ def test_a_report_must_match_the_list(tmp_path, cases, words):
 
 
 @pytest.mark.parametrize(
+    ("pattern", "case", "problems"),
+    [
+        ("listed[*]", 'classname="tests.test_a" name="listed[1]"><failure>renamed</failure>', 0),
+        ("listed[*]", 'classname="tests.test_a" name="listed[1]">', 1),
+        ("listed[*]", 'classname="tests.test_a" name="listed_too"><failure>renamed</failure>', 2),
+        ("*", 'classname="" name="tests.test_a"><error>renamed</error>', 0),
+        ("listed", 'classname="" name="tests.test_a"><error>renamed</error>', 2),
+    ],
+)
+def test_every_case_that_a_pattern_matches_must_fail(tmp_path, pattern, case, problems):
+    (report := tmp_path / "report.xml").write_text(f"<testsuite><testcase {case}</testcase></testsuite>")
+    listed = Differences(failures=[Failure("private name", "", "tests/test_a.py", [pattern], "renamed")])
+    assert len(listed.judge(report, ["tests"])) == problems
+
+
+@pytest.mark.parametrize(
     ("released", "current", "stale"), [("old", "new", False), ("new", "new", True), ("old", "old", True)]
 )
 def test_an_edit_is_stale_unless_only_the_released_test_needs_it(tmp_path, released, current, stale):
