@@ -30,3 +30,15 @@ class Reply:
 def test_merge(oldest, other, expected):
     merged = merged_history([Reply(2, other), Reply(1, oldest)], 100)
     assert merged["events"] == Reply(0, expected).body["events"]
+
+
+@pytest.mark.parametrize(
+    ("slot", "ranges", "outdates"), [(5, None, True), (2, "2,4-6", True), (2, "2-4", False)]
+)
+def test_a_later_grant_of_any_of_its_slots_outdates_a_weighted_grant(slot, ranges, outdates):
+    lagging, other = Reply(1, "+1@10"), Reply(2, "+9@50 -9@60")
+    lagging.body["events"][0] |= {"slot": 0, "slot_ranges": "0-1,5"}
+    for event in other.body["events"]:
+        event |= {"slot": slot, "slot_ranges": ranges}
+    tokens = {event["token"] for event in merged_history([other, lagging], 100)["events"]}
+    assert ("1" not in tokens) == outdates

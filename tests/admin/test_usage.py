@@ -33,7 +33,7 @@ def served(calls, limit):
     waiting, uses, now = list(calls), [], 0
     while waiting:
         arrived, hold, permits = waiting[0]
-        if arrived <= now and sum(use.permits for use in uses if use.last_ms > now) + permits <= limit:
+        if arrived <= now and sum(use.weight for use in uses if use.last_ms > now) + permits <= limit:
             uses.append(
                 Use(str(len(uses)), "k", None, now, now + hold, True, now - arrived, limit, False, permits)
             )
@@ -58,7 +58,7 @@ def test_figures_count_the_permits_of_each_millisecond(seed):
     timeline = Timeline(window)
     found = key_figures(uses, window, [(599, 1), (700, 2), (2_400, 3)], timeline=timeline)
     begun = [use for use in uses if 600 <= use.granted_ms <= 2_400]
-    in_use = [sum(use.permits for use in uses if use.granted_ms <= at < use.last_ms) for at in range(*window)]
+    in_use = [sum(use.weight for use in uses if use.granted_ms <= at < use.last_ms) for at in range(*window)]
     assert (found.grants, found.gave_up, found.limit) == (len(begun), 5, 3)
     assert found.wait == spread_of(use.waited_ms for use in begun)
     assert found.hold == spread_of(use.last_ms - use.granted_ms for use in begun)
@@ -79,10 +79,9 @@ def test_replay_gives_the_waits_of_a_queue_with_that_limit(limit):
     assert replay.estimate() == (limit, 150, real.wait, real.full_share)
 
 
-@pytest.mark.parametrize("odd", [{"shared": True}, {"permits": 5}])
-def test_replay_refuses_what_it_cannot_serve(odd):
+def test_replay_refuses_readers():
     with pytest.raises(CannotReplayError):
-        Replay(Window(0, 9), 4).add([Use("1", "k", None, 1, 2, **odd)])
+        Replay(Window(0, 9), 4).add([Use("1", "k", None, 1, 2, shared=True)])
 
 
 def test_unknown_waits_limits_and_ends_are_left_out():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ticketing.reports.slots import name_slots, ranges_of
+from ticketing.reports.slots import mask_of, name_slots, ranges_of
 
 
 @pytest.mark.parametrize(
@@ -10,7 +10,8 @@ from ticketing.reports.slots import name_slots, ranges_of
     [([0], "0"), ([0, 1, 5], "0-1,5"), ([3, 5, 6, 7], "3,5-7"), (range(10_000), "0-9999")],
 )
 def test_adjacent_slots_become_a_range(slots, ranges):
-    assert ranges_of(sum(1 << slot for slot in slots)) == ranges
+    mask = sum(1 << slot for slot in slots)
+    assert (ranges_of(mask), mask_of(ranges)) == (ranges, mask)
 
 
 def test_unknown_or_long_ranges_are_counted():

@@ -13,6 +13,14 @@ def ranges_of(mask: int) -> str:
     return ",".join(str(first) if end - first == 1 else f"{first}-{end - 1}" for first, end in runs)
 
 
+def mask_of(ranges: str) -> int:
+    """Return the mask of the slots that `ranges_of` has written. Any other text is left out."""
+    mask = 0
+    for first, last in re.findall(r"\b([0-9]{1,4})(?:-([0-9]{1,4}))?\b", ranges):
+        mask |= (2 << int(last or first)) - 1 >> int(first) << int(first)
+    return mask
+
+
 def name_slots(slot: int | None, weight: int | None, ranges: str | None) -> str:
     """Name a permit's slots for people. `slot` is the lowest, which stands for ranges that are unknown or long."""
     if (weight or 1) == 1:

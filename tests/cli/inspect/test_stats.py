@@ -19,8 +19,9 @@ GAVE_UP = {
 }
 
 
-def use(token, granted_s, last_s, waited_ms, key="staging", team="web", ended=True, limit=1):
-    return [str(token), key, team, T0 + 1_000 * granted_s, T0 + 1_000 * last_s, ended, waited_ms, limit]
+def use(token, granted_s, last_s, waited_ms, key="staging", team="web", ended=True, limit=1, weight=1):
+    times = T0 + 1_000 * granted_s, T0 + 1_000 * last_s
+    return [str(token), key, team, *times, ended, waited_ms, limit, False, weight]
 
 
 @pytest.fixture
@@ -82,6 +83,36 @@ def test_estimate_is_named_and_says_what_it_leaves_out(nodes, run_cli):
     _, out, err = run_cli("locks", "stats", "staging", *PERIOD, "--what-if-limit", "2")
     assert "estimate for 2 permits" in out
     assert "leaves out 3 calls that gave up" in err
+
+
+def test_figures_count_weights_and_the_estimate_needs_room_for_the_heaviest(nodes, run_cli):
+    uses = [
+        use(1, 0, 20, 0, limit=8, weight=3),
+        use(2, 10, 30, 0, team="api", limit=8, weight=5),
+        use(3, 20, 30, 9_000, limit=8),
+    ]
+    nodes.on("GET", "/v1/history/usage", {"uses": uses, "since_ms": T0})
+    (row,) = rows(run_cli, "staging")
+    assert (row["grants"], row["mean_in_use"], row["full_share"]) == (3, 1.7, 0.1)
+    assert [row["mean_in_use"] for row in rows(run_cli, "--by", "token")] == [0.7, 1.0]
+    code, _, err = run_cli("locks", "stats", "staging", *PERIOD, "--what-if-limit", "2")
+    assert (code, "a weight of 5" in err, "--what-if-limit 5 or more" in err) == (1, True, True)
+    # The last call would fit at once, but it must not pass the heavy one.
+    (row,) = rows(run_cli, "staging", "--what-if-limit", "5")
+    assert (row["estimate_wait_max_ms"], row["estimate_wait_total_ms"]) == (29_000, 39_000)
+
+
+def test_history_and_its_export_show_weights_and_slots(nodes, run_cli):
+    permit = {"token": "1", "key": "staging", "slot": 1, "weight": 3, "slot_ranges": "1-3"}
+    nodes.on("GET", "/v1/history", {"events": [permit | {"time_ms": T0, "what": "granted"}], "since_ms": T0})
+    nodes.on("GET", "/v1/history/grants", {"grants": [permit | {"granted_ms": T0}]})
+    nodes.on("GET", "/v1/history/gave-up", {"events": [GAVE_UP | {"weight": 4}]}, "node-2")
+    kinds = ("--kind", "granted,timed_out")
+    lines = run_cli("locks", "history", *kinds)[1].splitlines()
+    assert [line.split()[-2:] for line in lines[1:]] == [["slots", "1-3"], ["weight", "4"]]
+    table = csv.DictReader(run_cli("locks", "history", "-o", "csv", *kinds)[1].splitlines())
+    cells = [(row["slot"], row["weight"], row["slot_ranges"]) for row in table]
+    assert cells == [("1", "3", "'1-3"), ("", "4", "")]
 
 
 def test_nodes_fill_in_each_others_ends_and_waits(nodes, run_cli):
@@ -167,7 +198,13 @@ def test_export_adds_the_calls_that_gave_up_after_the_grants(nodes, run_cli):
         return list(csv.DictReader(out.removeprefix("\ufeff").splitlines()))
 
     (only,) = table()
-    assert list(only.items())[-3:] == [("why", ""), ("waited_ms", "70"), ("limit", "3")]
+    assert list(only.items())[-5:] == [
+        ("why", ""),
+        ("waited_ms", "70"),
+        ("limit", "3"),
+        ("weight", "1"),
+        ("slot_ranges", ""),
+    ]
     first, last = table("--kind", "granted,timed_out")
     assert first == only | {"calls": ""}
     assert [last[name] for name in ("token", "granted_utc", "outcome", "calls")] == ["", "", "timed_out", "3"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import tracemalloc
 
 import pytest
@@ -388,6 +389,33 @@ def test_every_node_records_waits_and_limits_and_the_leader_who_gave_up(cluster)
             [(b"staging", 1, False, 1_000, 1)] if machine is cluster.leader else []
         )
         assert all(abs(call.ended_ms - asked_ms - 1_000) < 50 for call in gave_up)
+
+
+def test_every_node_records_weights_and_slots_and_the_leader_the_weight_that_gave_up(cluster):
+    client = cluster.connect(cluster.leader)
+
+    def ask(weight, wait=0):
+        return frames.encode_w(wait, 60, next(OWNERS), [b"gpu"], 8, 1, 1, frames.Options(weight=weight))
+
+    pair = cluster.request(client, ask(2), b"Y")[1]
+    cluster.request(client, ask(1), b"P")
+    cluster.request(client, frames.encode_release(pair, b"gpu"), b"R")
+    cluster.request(client, ask(3), b"Y")
+    client.send(ask(5, wait=1))
+    cluster.world.run(2 * SECOND)
+    for machine in cluster.machines:
+        events = history(machine, b"gpu", kinds=("granted",))
+        found = [(each["slot"], each["weight"], each["slot_ranges"]) for each in events]
+        assert found == [(0, 3, "0-1,3"), (2, 1, None), (0, 2, "0-1")]
+        grants = json.loads(bytes(machine.database.grants(Search(), 0)["grants"]))
+        assert [(each["slot"], each["weight"], each["slot_ranges"]) for each in grants] == found[::-1]
+        assert [use[-1] for use in json.loads(bytes(machine.database.usage(Search(), 0)["uses"]))] == [
+            2,
+            1,
+            3,
+        ]
+    calls = cluster.leader.database.gave_up(Search(kinds=("timed_out",)), None, reverse=False)["events"]
+    assert [call.weight for call in calls] == [5]
 
 
 def test_calls_that_gave_up_take_no_room_from_the_grants_and_leave_no_gap(cluster, monkeypatch):

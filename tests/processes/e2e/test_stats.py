@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cluster import PROJECT, run_ticketing, until_queued
+from tests.support.cluster import PROJECT, as_if_upgraded, run_ticketing, until_queued
 from tests.support.releases import RELEASES, restart
 from ticketing import TicketBroker, TicketError
 from ticketing.server.history.blocks import SPAN_TOKENS
@@ -27,14 +27,14 @@ async def locks(cluster, line, program=PROJECT):
     return [json.loads(each) for each in out.splitlines()]
 
 
-async def run_jobs(broker, key, permits, on_grant=lambda _number: None):
+async def run_jobs(broker, key, permits, on_grant=lambda _number: None, weights=(1,)):
     """Run the same jobs each time, a little faster than three permits can serve them. Return their waits and holds."""
     draw, waits_ms, holds_ms = Random(1), [], []
 
     async def job(number, after_s, hold_s):
         await asyncio.sleep(after_s)
         asked_s = time.monotonic()
-        async with broker.semaphore(key, permits, wait=120, lease=60):
+        async with broker.semaphore(key, permits, weight=weights[number % len(weights)], wait=120, lease=60):
             granted_s = time.monotonic()
             on_grant(number)
             await asyncio.sleep(hold_s)
@@ -71,18 +71,22 @@ async def test_figures_match_the_clients_records_through_a_crash_of_the_leader(c
     assert shown(row, "hold") == pytest.approx(spread(holds_ms), rel=0.05, abs=50)
 
 
-async def test_estimate_for_four_permits_matches_a_real_run(cluster):
+async def test_estimate_for_more_permits_matches_a_real_run(cluster):
     await cluster.wait_healthy()
     async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
-        _, (real_ms, _) = await asyncio.gather(run_jobs(broker, "three", 3), run_jobs(broker, "four", 4))
-    (row,) = await locks(cluster, "stats three --what-if-limit 4 -o jsonl")
-    print("three", shown(row, "wait"), "estimate", shown(row, "estimate_wait"), "real", spread(real_ms))
-    assert shown(row, "estimate_wait") == pytest.approx(spread(real_ms), rel=0.1, abs=100)
+        runs = [run_jobs(broker, f"pool{limit}", limit) for limit in (3, 4)]
+        runs += [run_jobs(broker, f"pool{limit}", limit, weights=(1, 2, 4)) for limit in (8, 10)]
+        _, (four_ms, _), _, (ten_ms, _) = await asyncio.gather(*runs)
+    for limit, more, real_ms in ((3, 4, four_ms), (8, 10, ten_ms)):
+        (row,) = await locks(cluster, f"stats pool{limit} --what-if-limit {more} -o jsonl")
+        print(limit, shown(row, "wait"), "estimate", shown(row, "estimate_wait"), "real", spread(real_ms))
+        assert shown(row, "estimate_wait") == pytest.approx(spread(real_ms), rel=0.1, abs=100)
 
 
 @pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])
 async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previous):
     cluster = make_cluster(1)
+    as_if_upgraded(cluster.folder)
     cluster.start()
     node = await cluster.leader()
 

@@ -119,7 +119,8 @@ def page_of(store, search, after=0):
 
 def without_waits(value):
     """Leave out the fields that the versions up to 1.10 neither store nor show."""
-    return {name: each for name, each in value.items() if name not in ("waited_ms", "limit", "calls")}
+    later = ("waited_ms", "limit", "calls", "weight", "slot_ranges")
+    return {name: each for name, each in value.items() if name not in later}
 
 
 def exported(store, search=Search()):  # noqa: B008

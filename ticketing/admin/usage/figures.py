@@ -183,6 +183,11 @@ class Estimate(NamedTuple):
 class CannotReplayError(Exception):
     """The recorded grants do not fit the replay. The text says why."""
 
+    def __init__(self, why: str, lowest_limit: int | None = None) -> None:
+        super().__init__(why)
+        self.lowest_limit = lowest_limit
+        """The lowest limit that would fit, if any does."""
+
 
 class Replay:
     """Serves the recorded calls of one key again with another limit.
@@ -194,7 +199,7 @@ class Replay:
         self._window, self._limit = window, limit
         self._free = limit
         self._ends: list[tuple[int, int]] = []
-        self._start_ms = self._grants = 0
+        self._start_ms = self._grants = self._heaviest = 0
         self._waits = Distribution()
         self._occupancy = Occupancy(window)
 
@@ -204,26 +209,30 @@ class Replay:
         for use in uses:
             if use.shared:
                 raise CannotReplayError("it has readers, who take no permits")
-            if use.permits > self._limit:
-                raise CannotReplayError(f"one of its grants took {use.permits} permits")
+            if use.weight > self._limit:
+                self._heaviest = max(self._heaviest, use.weight)
+                continue
             counts = use.granted_ms >= self._window.from_ms
             # The queue before the period is unknown, so an earlier grant keeps its time.
             arrived_ms = use.granted_ms - ((use.waited_ms or 0) if counts else 0)
             start_ms = max(arrived_ms, self._start_ms)
-            while self._free < use.permits:
+            while self._free < use.weight:
                 end_ms, permits = heappop(self._ends)
                 start_ms, self._free = max(start_ms, end_ms), self._free + permits
             end_ms = start_ms + use.last_ms - use.granted_ms
-            heappush(self._ends, (end_ms, use.permits))
-            self._start_ms, self._free = start_ms, self._free - use.permits
-            self._occupancy.add(start_ms, end_ms, use.permits, self._limit)
+            heappush(self._ends, (end_ms, use.weight))
+            self._start_ms, self._free = start_ms, self._free - use.weight
+            self._occupancy.add(start_ms, end_ms, use.weight, self._limit)
             if counts:
                 waits.append(start_ms - arrived_ms)
         self._grants += len(waits)
         self._waits.add(waits)
 
     def estimate(self) -> Estimate:
-        """Finish, and return the result."""
+        """Finish, and return the result. Raises `CannotReplayError` if a grant had a weight above the limit."""
+        if weight := self._heaviest:
+            why = f"one of its grants had a weight of {weight:,}, which a limit of {self._limit:,} can never serve"
+            raise CannotReplayError(why, weight)
         return Estimate(self._limit, self._grants, self._waits.spread(), self._occupancy.full_share())
 
 
@@ -253,9 +262,9 @@ def figures_of(
         waits.add(known)
         holds.add([use.last_ms - use.granted_ms for use in begun if use.ended])
         for use in uses:
-            used_ms += use.permits * (min(use.last_ms, to_ms) - max(use.granted_ms, from_ms))
+            used_ms += use.weight * (min(use.last_ms, to_ms) - max(use.granted_ms, from_ms))
             if whole_key or timeline:
-                occupancy.add(use.granted_ms, use.last_ms, use.permits, use.limit)
+                occupancy.add(use.granted_ms, use.last_ms, use.weight, use.limit)
         if timeline:
             timeline.add_calls(begun, given_up)
         if replay:

@@ -23,7 +23,7 @@ ROW_BYTES = 64
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS gave_up (
     position INTEGER PRIMARY KEY, keys BLOB, label BLOB, permits_limit INTEGER, shared INTEGER, cancelled INTEGER,
-    ended_ms INTEGER, waited_ms INTEGER, calls INTEGER
+    ended_ms INTEGER, waited_ms INTEGER, calls INTEGER, weight INTEGER
 );
 CREATE INDEX IF NOT EXISTS gave_up_by_end ON gave_up (ended_ms);
 CREATE TRIGGER IF NOT EXISTS gave_up_expires AFTER UPDATE OF since_ms ON progress BEGIN
@@ -42,8 +42,9 @@ _COLUMNS = (
     "ended_ms",
     "waited_ms",
     "calls",
+    "weight",
 )
-_Row = tuple[int, str, str, int, int, int, int, int, int]
+_Row = tuple[int, str, str, int, int, int, int, int, int, int]
 
 
 def add(db: Connection, calls: Sequence[GaveUp]) -> None:
@@ -53,7 +54,7 @@ def add(db: Connection, calls: Sequence[GaveUp]) -> None:
         keys, label = b" %b " % call.keys, call.label.encode()  # Spaces thus surround every key.
         position += ROW_BYTES + len(keys) + len(label)
         numbers = (call.limit, call.shared, call.cancelled, call.ended_ms, call.waited_ms, call.calls)
-        rows.append((position, keys, label, *numbers))
+        rows.append((position, keys, label, *numbers, call.weight))
     db.insert("gave_up", rows)
 
 
@@ -102,7 +103,7 @@ def page(db: Connection, search: Search, after: int | None, *, reverse: bool) ->
 
 
 def _events(row: _Row, search: Search) -> list[models.HistoryEvent]:
-    _, stored_keys, label, limit, shared, cancelled, ended_ms, waited_ms, calls = row
+    _, stored_keys, label, limit, shared, cancelled, ended_ms, waited_ms, calls, weight = row
     name, note, token_name = split_label(bytes.fromhex(label).decode(errors="replace"))
     if not (models.is_named(name, search.holder) and models.mentions(note, search.note)):
         return []
@@ -120,6 +121,7 @@ def _events(row: _Row, search: Search) -> list[models.HistoryEvent]:
             waited_ms=waited_ms,
             limit=limit or None,
             calls=calls,
+            weight=weight,
         )
         for key in keys
         if key.startswith(search.prefix) and search.key in (b"", key)

@@ -178,8 +178,10 @@ def _compute(access: AdminAccess, request: _Request) -> tuple[Report, Reading]:
         try:
             return _report(request, groups, reading, show), reading
         except CannotReplayError as error:
+            lowest = error.lowest_limit
             raise CommandFailed(
-                f"cannot replay the key with another limit, because {error}", hint="leave out --what-if-limit"
+                f"cannot replay the key with another limit, because {error}",
+                hint=f"give --what-if-limit {lowest} or more" if lowest else "leave out --what-if-limit",
             ) from None
 
 

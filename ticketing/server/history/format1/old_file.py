@@ -24,6 +24,9 @@ DELETE_ROWS = 10_000
 
 _Row = tuple[int, int, str, str, str, str, int, int | None, bool, int | None, int, int, int, int, str, str]
 """The types of a `GrantRow`. msgspec cannot use that class, because the compiled build erases its annotations."""
+_LATER_FIELDS = (None, None, 1, None)
+"""The values of the fields that follow those: an unknown wait and limit, and no weight."""
+_COLUMNS = GrantRow._fields[: -len(_LATER_FIELDS)]
 
 _NEXT_SPAN = f"""grants WHERE token < :below AND token >= (
     SELECT max(token) / {SPAN_TOKENS} * {SPAN_TOKENS} FROM grants WHERE token < :below
@@ -86,9 +89,11 @@ class OldFile:
 
     def span_below(self, token: int) -> list[Entry]:
         """Return the entries of the highest span below a fencing token, or none at the end."""
-        rows = self._rows(GrantRow._fields[:-2], _NEXT_SPAN, below=token) if self.since_ms else []
+        rows = self._rows(_COLUMNS, _NEXT_SPAN, below=token) if self.since_ms else []
         with _blaming_old_file():
-            checked = [GrantRow(*row, None, None) for row in msgspec.convert(rows, list[_Row], strict=False)]
+            checked = [
+                GrantRow(*row, *_LATER_FIELDS) for row in msgspec.convert(rows, list[_Row], strict=False)
+            ]
         if any(row.outcome not in OUTCOMES for row in checked):
             raise OldFileDamagedError("a grant has an unknown outcome")
         if any(row.token >= token for row in checked):
