@@ -18,6 +18,7 @@ import { onAbort } from "./runtime/waiting.js";
 import { type Terms, Ticket } from "./ticket.js";
 
 export interface Demand extends Terms, Omit<AcquireFields, "keys"> {
+  readonly weight: number;
   readonly waitMs: number;
   readonly maxWaiting: number | undefined;
   readonly minWorkBudgetMs: number;
@@ -136,7 +137,7 @@ class Acquisition implements AcquireCaller {
   ) {
     this.#deadline = this.#began + demand.waitMs;
     this.isTry = demand.waitMs === 0;
-    this.#reporter = new Reporter(client.telemetry, demand.keys);
+    this.#reporter = new Reporter(client.telemetry, demand.keys, demand.weight);
   }
 
   start(): void {
@@ -315,7 +316,7 @@ class Acquisition implements AcquireCaller {
     const exactMs = Math.min(leftMs, waitS * 1000);
     const owner = randomId();
     const frame = encodeAcquire(demand, owner, waitS, this.#began, time, exactMs);
-    const stamp = session.sendAcquire(frame, owner, demand.keys[0], demand.limit, this, time);
+    const stamp = session.sendAcquire(frame, owner, demand, this, time);
     const sent: Sent = {
       name: "sent",
       session,
@@ -394,13 +395,13 @@ class Acquisition implements AcquireCaller {
     this.#enter({ name: "refused", stopCheck, verdict });
   }
 
-  #granted({ token, key, slot, waitedMs }: Grant, { session, stamp }: Sent, time: number): void {
+  #granted({ token, key, slots, waitedMs }: Grant, { session, stamp }: Sent, time: number): void {
     const { client, demand } = this;
     client.cluster.granted(session);
     const domain = session.domain?.text;
     const end = grantEnd(stamp.at, time, waitedMs, demand.leaseS * 1000);
     if (end > time && end - time >= demand.minWorkBudgetMs && this.#phase === PAUSED) {
-      this.#succeed(new Ticket(client, this.#reporter, demand, { token, slot, domain, end }));
+      this.#succeed(new Ticket(client, this.#reporter, demand, { token, slots, domain, end }));
       return;
     }
     client.discard(token, key, domain, this.#reporter);
@@ -569,7 +570,7 @@ function timeoutDue({ stamp, waitMs }: Sent): number {
   return stamp.at + waitMs;
 }
 
-function refusalError(answer: Answer, { keys }: Demand): TicketError {
+function refusalError(answer: Answer, { keys, weight }: Demand): TicketError {
   const refused = `cannot lock ${keys.map(quote).join(", ")}`;
   if (answer.type === "denied") return denied(keys);
   if (answer.type === "queueFull") {
@@ -578,10 +579,11 @@ function refusalError(answer: Answer, { keys }: Demand): TicketError {
     );
   }
   if (answer.type === "unsupported") {
-    return new TicketError(
-      "unsupported",
-      `${refused}: a node is too old for this request; finish the upgrade`,
-    );
+    const cause =
+      weight > 1
+        ? "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"
+        : "a node is too old for this request; finish the upgrade";
+    return new TicketError("unsupported", `${refused}: ${cause}`);
   }
   if (answer.type === "conflict") {
     const use =

@@ -196,12 +196,12 @@ export class TicketBroker {
     }
   }
 
-  /** Like `lock`, for one of the `limit` permits of a semaphore. */
+  /** Like `lock`, for `weight` of the `limit` permits of a semaphore. `Ticket.slots` says which ones. */
   async semaphore(name: string, options: SemaphoreOptions): Promise<Ticket> {
     return this.#waitFor(semaphoreDemand(name, options), options);
   }
 
-  /** Like `withLock`, for one of the `limit` permits of a semaphore. */
+  /** Like `withLock`, for `weight` of the `limit` permits of a semaphore. */
   async withSemaphore<T>(name: string, options: SemaphoreOptions, work: Work<T>): Promise<T> {
     checkFunction("work", work);
     return hold(await this.semaphore(name, options), work);
@@ -253,6 +253,7 @@ export class TicketBroker {
 
   /**
    * Takes over a grant that another process has detached, and restarts its lease with at least the old length.
+   * The ticket has all slots of the grant.
    *
    * @throws LeaseLostError The grant has ended.
    */
@@ -342,7 +343,7 @@ export class TicketBroker {
     const began = now();
     const ticket = await acquire(this.#client, demand);
     if (ticket) return ticket;
-    throw await explainTimeout(this.#holders, demand.keys, heldTickets(inside), began);
+    throw await explainTimeout(this.#holders, demand, heldTickets(inside), began);
   }
 }
 

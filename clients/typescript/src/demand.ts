@@ -12,6 +12,7 @@ import {
   checkMaxWaiting,
   checkNote,
   checkOptions,
+  checkWeight,
   invalid,
 } from "./core/checks.js";
 import { EXCLUSIVE, encodeOptions, SHARED } from "./core/frames.js";
@@ -24,17 +25,19 @@ export const HOLD_OPTIONS = ["leaseMs", "autoExtend", "autoExtendMs", "confirmRe
 const COMMON_OPTIONS = [...HOLD_OPTIONS, "maxWaiting", "minWorkBudgetMs", "note", "inside"];
 const TRY_OPTIONS = [...COMMON_OPTIONS, "shared"];
 export const LOCK_OPTIONS = ["waitMs", ...TRY_OPTIONS];
-export const SEMAPHORE_OPTIONS = ["limit", "allowOtherLimits", "waitMs", ...COMMON_OPTIONS];
+export const SEMAPHORE_OPTIONS = ["limit", "weight", "allowOtherLimits", "waitMs", ...COMMON_OPTIONS];
 
 export function lockDemand(keys: unknown, options: LockOptions): Demand {
+  refuseWeight(options);
   checkOptions(options, LOCK_OPTIONS);
   const distinct = checkKeys(keys);
   const shared = checkFlag("shared", options.shared, false);
   if (shared && distinct.length > 1) throw invalid("shared", true, "false for a key set");
-  return demand(distinct, shared ? SHARED : EXCLUSIVE, false, options);
+  return demand(distinct, shared ? SHARED : EXCLUSIVE, 1, false, options);
 }
 
 export function tryDemand(keys: unknown, options: LockOptions): Demand {
+  refuseWeight(options);
   checkOptions(options, TRY_OPTIONS);
   return lockDemand(keys, { ...options, waitMs: 0 });
 }
@@ -42,7 +45,15 @@ export function tryDemand(keys: unknown, options: LockOptions): Demand {
 export function semaphoreDemand(name: unknown, options: SemaphoreOptions): Demand {
   checkOptions(options, SEMAPHORE_OPTIONS);
   const otherLimits = checkFlag("allowOtherLimits", options.allowOtherLimits, false);
-  return demand([checkKey(name)], checkLimit(options.limit), otherLimits, options);
+  const key = checkKey(name);
+  const limit = checkLimit(options.limit);
+  const weight = options.weight === undefined ? 1 : checkWeight(options.weight, limit);
+  return demand([key], limit, weight, otherLimits, options);
+}
+
+function refuseWeight(options: unknown): void {
+  const { weight } = Object(options);
+  if (weight !== undefined) throw invalid("weight", weight, "no value, except for a semaphore with a limit");
 }
 
 /** Returns the outer tickets of a nested request that are still held. */
@@ -55,7 +66,13 @@ export function heldTickets(inside: unknown): Ticket[] {
   return [...new Set(tickets)].filter((ticket) => ticket.held);
 }
 
-function demand(keys: Demand["keys"], limit: number, otherLimits: boolean, options: WaitOptions): Demand {
+function demand(
+  keys: Demand["keys"],
+  limit: number,
+  weight: number,
+  otherLimits: boolean,
+  options: WaitOptions,
+): Demand {
   const { waitMs = DEFAULT_MS, leaseMs = DEFAULT_MS, minWorkBudgetMs = 0, note, inside, signal } = options;
   const leaseS = checkLease(leaseMs);
   // A full list tells the leader that the caller may hold more.
@@ -63,10 +80,11 @@ function demand(keys: Demand["keys"], limit: number, otherLimits: boolean, optio
     .map((ticket) => ticket.token)
     .sort((one, other) => Number(one - other))
     .slice(0, INSIDE_MAX);
-  const words = encodeOptions(otherLimits, held, note === undefined ? "" : checkNote(note));
+  const words = encodeOptions(otherLimits, held, note === undefined ? "" : checkNote(note), weight);
   return {
     keys,
     limit,
+    weight,
     leaseS,
     options: words || limit !== EXCLUSIVE ? words : undefined,
     waitMs: checkDuration("waitMs", waitMs, 0, Infinity),

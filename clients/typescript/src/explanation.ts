@@ -1,3 +1,4 @@
+import type { Demand } from "./acquire.js";
 import { LockTimeoutError, quote } from "./core/errors.js";
 import type { KeyState } from "./core/state.js";
 import { now } from "./runtime/clock.js";
@@ -46,7 +47,7 @@ function timedOut(keys: readonly string[], cause = "it stayed in use", state?: K
 /** Returns the error for a wait that ran out. It names what was in the way if the leader says so quickly. */
 export async function explainTimeout(
   holders: HolderLookups,
-  keys: readonly string[],
+  { keys, limit, weight }: Demand,
   held: readonly Ticket[],
   began: number,
 ): Promise<Error> {
@@ -65,9 +66,13 @@ export async function explainTimeout(
     const others = state.holderCount > 1 ? ` and ${state.holderCount - 1} more` : "";
     const note = holder.note ? ` (${quote(holder.note)})` : "";
     const writer = holder.shared && state.waiting > 0 ? ", and a waiting writer stops later readers" : "";
+    const weighted = holder.slot !== undefined && (weight > 1 || state.inUse !== state.holderCount);
+    const permits = weighted
+      ? `, with ${state.inUse} of ${limit} permits in use, and the call needs ${weight}`
+      : "";
     return timedOut(
       keys,
-      `${quote(state.key)} is held by ${quote(holder.name)}${note}${others}${writer}`,
+      `${quote(state.key)} is held by ${quote(holder.name)}${note}${others}${writer}${permits}`,
       state,
     );
   }

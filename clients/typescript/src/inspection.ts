@@ -1,6 +1,7 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
-import { brokerClosed, LeaseLostError, quote, TicketError } from "./core/errors.js";
+import type { Inspected } from "./core/decoder.js";
+import { brokerClosed, LeaseLostError, malformed, quote, TicketError } from "./core/errors.js";
 import { AT_ONCE, EXCLUSIVE, LEASE_S_MAX, SHARED } from "./core/frames.js";
 import type { KeyState } from "./core/state.js";
 import { type Plan, RETRY_MS, type Success } from "./retrier.js";
@@ -42,6 +43,10 @@ interface Query {
 }
 
 export async function inspect(client: Client, key: string, query: Query): Promise<KeyState> {
+  return (await ask(client, key, query)).state;
+}
+
+async function ask(client: Client, key: string, query: Query): Promise<Inspected> {
   const { version = AT_ONCE, token = 0n, withinMs = RETRY_MS, signal } = query;
   const request = { op: "inspect", id: randomId(), key, version, token } as const;
   const patience = version === AT_ONCE ? {} : { attemptMs: () => POLL_MS };
@@ -50,7 +55,7 @@ export async function inspect(client: Client, key: string, query: Query): Promis
     { request, domain: undefined, until: now() + withinMs, optional: withinMs < RETRY_MS, ...patience },
     signal,
   );
-  if (answer.type === "state") return answer.state;
+  if (answer.type === "state") return answer;
   throw new TicketError(
     "busy",
     `cannot inspect ${quote(key)}: the leader has too many inspections; try again later`,
@@ -92,8 +97,12 @@ export async function adopt(client: Client, key: string, token: bigint, adoption
   const { signal } = adoption;
   signal?.throwIfAborted();
   if (client.closing) throw brokerClosed();
-  const holder = (await inspect(client, key, { token, signal })).holders.find((each) => each.token === token);
+  const found = await ask(client, key, { token, signal });
+  const holder = found.state.holders.find((each) => each.token === token);
   if (!holder) throw ended();
+  const slots = holder.slot !== undefined && holder.weight === 1 ? [holder.slot] : found.slots;
+  if (holder.slot !== undefined && slots.length !== holder.weight)
+    throw malformed("a grant without all its slots");
   const { domain } = client.cluster;
   const leaseS = Math.min(LEASE_S_MAX, Math.max(adoption.leaseS ?? 1, holder.leaseMs / 1000));
   // Only an extension bounds the lease on this process's clock.
@@ -107,9 +116,9 @@ export async function adopt(client: Client, key: string, token: bigint, adoption
   const [first = key, ...rest] = holder.keys;
   const limit = holder.shared ? SHARED : (holder.limit ?? EXCLUSIVE);
   const terms: Terms = { ...adoption, keys: [first, ...rest], limit, leaseS };
-  return new Ticket(client, new Reporter(client.telemetry, terms.keys), terms, {
+  return new Ticket(client, new Reporter(client.telemetry, terms.keys, holder.weight), terms, {
     token,
-    slot: holder.slot,
+    slots,
     domain,
     end: leaseEnd,
   });

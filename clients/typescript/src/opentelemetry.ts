@@ -30,7 +30,7 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): (event: Detai
     // A meter or a tracer from before the SDK's start can record nothing for ever, so each event looks them up.
     const provider = options.meterProvider ?? metrics.getMeterProvider();
     if (instruments?.provider !== provider) instruments = createInstruments(provider);
-    const { kind, durationMs, time } = event;
+    const { kind, durationMs, time, weight = 1 } = event;
     if (event.endsHold) instruments.hold.record(durationMs / 1000);
     if (kind === "lost") instruments.lost.add(1);
     if (kind !== "acquired" && kind !== "failed") return;
@@ -40,7 +40,11 @@ export function openTelemetry(options: OpenTelemetryOptions = {}): (event: Detai
     const tracer = (options.tracerProvider ?? trace).getTracer(SCOPE);
     const span = tracer.startSpan("ticketing.acquire", {
       startTime: time - durationMs,
-      attributes: { "ticketing.key": event.keys.join(","), "ticketing.outcome": outcome },
+      attributes: {
+        "ticketing.key": event.keys.join(","),
+        "ticketing.outcome": outcome,
+        ...(weight > 1 && { "ticketing.weight": weight }),
+      },
     });
     if (!EXPECTED_OUTCOMES.includes(outcome)) span.setStatus({ code: SpanStatusCode.ERROR });
     span.end(time);

@@ -78,6 +78,11 @@ export interface LockOptions extends WaitOptions {
 export interface SemaphoreOptions extends WaitOptions {
   /** How many permits exist: 1 to 10,000. */
   readonly limit: number;
+  /**
+   * How many permits to take: 1 to `limit`. The call gets all of them or none, in arrival order, under one lease and one
+   * fencing token. Above 1, it fails as `unsupported` until the cluster's upgrade to 2.0 is finished. Default: 1.
+   */
+  readonly weight?: number | undefined;
   /** Wait, instead of failing, while the semaphore is in use with another limit. Default: false. */
   readonly allowOtherLimits?: boolean | undefined;
 }

@@ -12,6 +12,7 @@ import { now } from "./runtime/clock.js";
 import { nextTick } from "./runtime/host.js";
 import type { Reporter } from "./runtime/telemetry.js";
 import { abortable, checkingController } from "./runtime/waiting.js";
+import { noteWeighted } from "./runtime/weighted.js";
 
 export interface ReleaseOptions {
   /** With false, the call returns without waiting for the leader's reply. Default: the lock's `confirmRelease`. */
@@ -40,7 +41,7 @@ export interface Terms {
 /** @internal */
 export interface Granted {
   readonly token: bigint;
-  readonly slot: number | undefined;
+  readonly slots: readonly number[];
   readonly domain: string | undefined;
   readonly end: number;
 }
@@ -64,8 +65,10 @@ export class Ticket {
   readonly keys: readonly string[];
   /** The fencing token, which is higher than that of every earlier grant. */
   readonly token: bigint;
-  /** A permit's number, from 0 to the limit minus 1. */
+  /** A permit's number, from 0 to the limit minus 1. With a weight, the lowest one. */
   readonly slot: number | undefined;
+  /** The numbers of all its permits, in rising order. They need not be adjacent. Empty for a lock. */
+  readonly slots: readonly number[];
   /** Whether this is a reader's ticket. */
   readonly shared: boolean;
   /** The lifetime of the cluster that made the grant. */
@@ -99,11 +102,12 @@ export class Ticket {
   #controller: AbortController | undefined;
 
   /** @internal */
-  constructor(client: Issuer, reporter: Reporter, terms: Terms, { token, slot, domain, end }: Granted) {
+  constructor(client: Issuer, reporter: Reporter, terms: Terms, { token, slots, domain, end }: Granted) {
     this.key = terms.keys[0];
     this.keys = terms.keys;
     this.token = token;
-    this.slot = slot;
+    this.slot = slots[0];
+    this.slots = Object.freeze(slots);
     this.shared = terms.limit === SHARED;
     this.domain = domain;
     this.#client = client;
@@ -115,6 +119,7 @@ export class Ticket {
     this.#extendUntil = this.#grantedAt + terms.autoExtendMs;
     client.cluster.domainObservers.add(this.#domainChanged);
     client.tickets.add(this);
+    if (slots.length > 1 && domain !== undefined) noteWeighted(this);
     this.#ring();
   }
 
@@ -229,6 +234,7 @@ export class Ticket {
     keys: readonly string[];
     token: string;
     slot: number | undefined;
+    slots: readonly number[];
     shared: boolean;
   } {
     return {
@@ -236,6 +242,7 @@ export class Ticket {
       keys: this.keys,
       token: String(this.token),
       slot: this.slot,
+      slots: this.slots,
       shared: this.shared,
     };
   }

@@ -24,6 +24,7 @@ interface Call {
   key: string;
   keys?: string[];
   limit?: number | null;
+  weight?: number | null;
   wait_ms: number;
   lease_ms: number | null;
   budget_ms: number;
@@ -91,15 +92,17 @@ function keep(id: number, ticket: Ticket): object {
   return { ...ticket.toJSON(), slot: ticket.slot ?? null, domain: ticket.domain ?? null };
 }
 
-function describe({ holders, waiting, blockedBy }: KeyState): object {
+function describe({ holders, inUse, waiting, blockedBy }: KeyState): object {
   return {
-    holders: holders.map(({ token, name, note, shared, slot }) => ({
+    holders: holders.map(({ token, name, note, shared, slot, weight }) => ({
       token: String(token),
       name,
       note,
       shared,
       slot: slot ?? null,
+      weight,
     })),
+    in_use: inUse,
     waiting,
     blocked_by: blockedBy ?? null,
   };
@@ -118,6 +121,7 @@ async function lock(call: Call, signal: AbortSignal): Promise<object> {
     note: call.note,
     inside: call.inside === undefined ? undefined : tickets.at(call.inside).ticket,
     signal,
+    ...(typeof call.weight === "number" && { weight: call.weight }),
   };
   const locking =
     typeof call.limit === "number"

@@ -39,7 +39,7 @@ test("an abandoned acquire is remembered for at least a minute, but not for ever
     [2n, 61_000],
     [3n, 122_000],
   ] as const) {
-    table.addAcquire(owner, { caller: "", key: "k", limit: 0, stamp: { at: time } });
+    table.addAcquire(owner, { caller: "", key: "k", limit: 0, weight: 1, stamp: { at: time } });
     table.abandon(owner, time);
   }
   assert.deepEqual(table.match(timeout(2n), 122_000), { to: "abandoned" });
@@ -115,5 +115,10 @@ test("arguments that only JavaScript lets through are refused by name", () => {
     assert.throws(() => lockDemand(keys, options as never), { kind: "invalid_input", field });
   }
   assert.throws(() => semaphoreDemand("k", { limit: 1.5 }), { field: "limit" });
+  for (const weight of [0, 5, 1.5, "2", null]) {
+    assert.throws(() => semaphoreDemand("k", { limit: 4, weight: weight as number }), { field: "weight" });
+  }
+  for (const demand of [lockDemand, tryDemand])
+    assert.throws(() => demand("k", { weight: 1 } as never), { field: "weight" });
   assert.throws(() => tryDemand("k", { waitMs: 5 }), { field: "option" });
 });

@@ -29,6 +29,9 @@ const validFrame = fc.oneof(
   fc.tuple(token, token, key).map(([one, owner, text]) => frame("G", [one, owner], text, 4)),
   fc.tuple(token, token, key).map(([one, owner, text]) => frame("P", [one, owner], text, 8)),
   fc
+    .tuple(token, key, fc.bigInt(1n, 1n << 200n))
+    .map(([one, text, high]) => frame("Y", [one, one], `${text} ${(2n * high + 1n).toString(16)}`, 4)),
+  fc
     .tuple(token, key)
     .map(([id, text]) => frame("S", [id], [text, 3, 1, 0, "", id, 1, 2, 30, 0, 0, "web", "", ""].join("\r"))),
 );
@@ -79,7 +82,7 @@ test("any bytes give replies or one protocol error, wherever the stream is cut",
 });
 
 test("a frame without an end is refused before it fills the memory", () => {
-  for (const opcode of "GPKJTBVUDRXNSLME") {
+  for (const opcode of "GPYKJTBVUDRXNSLME") {
     assert.ok(decode(Buffer.from(opcode.padEnd(2 * FRAME_BYTES_MAX, "x")), [1000]).failed, opcode);
   }
 });

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { markKeys } from "../src/fencing/marks.js";
 import { LeaseLostError, LockTimeoutError, StaleTokenError, Ticket, TicketError } from "../src/index.js";
 import { fakeTicket } from "../src/testing/index.js";
 
@@ -22,6 +23,16 @@ test("a lost fake ticket aborts its signal and fails its block", async () => {
   ticket.lose();
   assert.deepEqual([ticket.held, signal.reason.token, await ticket.extend()], [false, 7n, false]);
   await assert.rejects(ticket[Symbol.asyncDispose](), LeaseLostError);
+});
+
+test("each slot of a ticket has its mark, also after a trip through JSON", () => {
+  const ticket = fakeTicket("gpu", { slots: [10, 2, 5] });
+  assert.deepEqual([ticket.slot, ticket.slots], [2, [2, 5, 10]]);
+  const copy = { ...JSON.parse(JSON.stringify(ticket)), token: ticket.token };
+  assert.deepEqual(markKeys(copy), ["gpu 10", "gpu 2", "gpu 5"]);
+  assert.deepEqual([fakeTicket("gpu", { slot: 3 }).slots, fakeTicket("gpu").slots], [[3], []]);
+  for (const slots of [[], [5, 10], "2,5,10", [2, -1], [2, "5"]])
+    assert.throws(() => markKeys({ ...copy, slots }), { field: "slots" });
 });
 
 test("errors can be constructed, and keep their fields and message in JSON", () => {

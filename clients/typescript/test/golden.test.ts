@@ -59,8 +59,41 @@ test("acquires", () => {
   }
 });
 
+test("weighted acquires", () => {
+  for (const each of scheduling.requests_with_weights) {
+    const options = encodeOptions(each.other_limits, each.holds.map(BigInt), each.note ?? "", each.weight);
+    const fields = { keys: each.keys, limit: each.limit, leaseS: each.lease, options };
+    // The library puts the wait before the other options, which a node accepts too.
+    const expected = bytes(each.hex)
+      .toString("latin1")
+      .replace(/\r(.*) (w\d+)/, "\r$2 $1");
+    const frame = encodeAcquire(fields, BigInt(each.owner), each.wait, 0, 0, each.wait_ms);
+    assert.equal(frame.toString("latin1"), expected, each.name);
+  }
+});
+
+test("weighted replies", () => {
+  for (const {
+    name,
+    hex,
+    token,
+    owner,
+    key,
+    slots,
+    waited_ms: waitedMs,
+  } of scheduling.replies_with_weights) {
+    const expected = { type: "granted", id: BigInt(owner), key, token: BigInt(token), waitedMs, slots };
+    assert.deepEqual(decode(hex), [expected], name);
+  }
+  for (const { name, hex } of scheduling.bad_replies_with_weights)
+    assert.throws(() => decode(hex), malformed, name);
+});
+
 test("inspections", () => {
-  for (const { name, hex, id, version, token, key } of scheduling.inspections) {
+  for (const { name, hex, id, version, token, key } of [
+    ...scheduling.inspections,
+    ...scheduling.inspections_with_weights,
+  ]) {
     const frame = encodeRepeatable({
       op: "inspect",
       id: BigInt(id),
@@ -101,7 +134,7 @@ test("replies", () => {
     const type = types[opcode];
     const expected = {
       ...(text === undefined ? { type, id: BigInt(owner ?? token), key } : { type, text }),
-      ...(type === "granted" && { token: BigInt(token), waitedMs, slot }),
+      ...(type === "granted" && { token: BigInt(token), waitedMs, slots: slot === undefined ? [] : [slot] }),
       ...(type === "conflict" && { limit }),
     };
     assert.deepEqual(decode(each.hex), [expected], each.name);
@@ -109,20 +142,22 @@ test("replies", () => {
 });
 
 test("key states", () => {
-  for (const each of scheduling.states) {
+  for (const each of [...scheduling.states, ...scheduling.states_with_weights]) {
     const holders = [];
     for (const holder of each.holders) {
       const { name, note, keys, held_ms: heldMs, lease_left_ms: leaseLeftMs } = holder;
-      const lock = { shared: false, limit: undefined, slot: undefined };
       holders.push({
         token: BigInt(holder.token),
         name,
         note,
-        keys,
+        keys: keys.length > 0 ? keys : [each.key],
         heldMs,
         leaseLeftMs,
         leaseMs: holder.lease_s * 1000,
-        ...lock,
+        shared: false,
+        limit: holder.limit || undefined,
+        slot: holder.limit ? holder.slot : undefined,
+        weight: holder.weight ?? 1,
       });
     }
     const { key, waiting, holder_count: holderCount } = each;
@@ -131,10 +166,16 @@ test("key states", () => {
       version: BigInt(each.version),
       holders,
       holderCount,
+      inUse: each.in_use ?? holderCount,
       waiting,
       blockedBy: each.blocked_by || undefined,
     };
-    assert.deepEqual(decode(each.hex), [{ type: "state", id: BigInt(each.id), key, state }], each.name);
+    const slots = each.holders[0]?.slots ?? [];
+    assert.deepEqual(
+      decode(each.hex),
+      [{ type: "state", id: BigInt(each.id), key, state, slots }],
+      each.name,
+    );
   }
 });
 

@@ -64,6 +64,21 @@ export function checkLimit(limit: unknown): number {
   throw invalid("limit", limit, `an integer from 1 to ${LIMIT_MAX}`);
 }
 
+export function checkWeight(weight: unknown, limit: number): number {
+  if (typeof weight === "number" && Number.isInteger(weight) && weight >= 1 && weight <= limit) return weight;
+  throw invalid("weight", weight, `an integer from 1 to the limit of ${limit}`);
+}
+
+/** Returns the slots of a ticket that the application has made, in rising order. */
+export function checkSlots({ slot, slots }: { slot?: unknown; slots?: unknown }): number[] {
+  const listed = slots ?? (slot === undefined || slot === null ? [] : [slot]);
+  if (!Array.isArray(listed) || !listed.every((each) => Number.isInteger(each) && each >= 0))
+    throw invalid("slots", slots ?? slot, "integers of 0 or more, such as ticket.slots");
+  if (slot !== undefined && slot !== null && !listed.includes(slot))
+    throw invalid("slots", slots, `all slots of the grant, including its slot ${slot}`);
+  return [...new Set(listed)].sort((one, other) => one - other);
+}
+
 export function checkMaxWaiting(count: unknown): number {
   if (typeof count === "number" && Number.isInteger(count) && count >= 1) return count;
   throw invalid("maxWaiting", count, "an integer of 1 or more");

@@ -14,7 +14,15 @@ export interface Grant extends Echo {
   readonly type: "granted";
   readonly token: bigint;
   readonly waitedMs: number;
-  readonly slot: number | undefined;
+  /** In rising order. Empty for a lock. */
+  readonly slots: readonly number[];
+}
+
+export interface Inspected extends Echo {
+  readonly type: "state";
+  readonly state: KeyState;
+  /** The slots of the weighted grant whose token the request named. Otherwise empty. */
+  readonly slots: readonly number[];
 }
 
 type Plain =
@@ -33,7 +41,7 @@ export type Answer =
   | Grant
   | (Echo & { readonly type: Plain })
   | (Echo & { readonly type: "conflict"; readonly limit: number | undefined })
-  | (Echo & { readonly type: "state"; readonly state: KeyState });
+  | Inspected;
 
 /** A frame that concerns the whole session. */
 export interface Notice {
@@ -54,6 +62,7 @@ const NEWLINE = 0x0a;
 const STATE_BYTES_MAX = 32 * 1024;
 const NOTICE_BYTES_MAX = 120;
 const HOLDER_FIELDS = 9;
+const MASK_DIGITS_MAX = 2500;
 
 function checkedKey(text: string): string {
   if (text === "" || text.includes(" ") || text.includes("\r")) throw malformed(`the key ${quote(text)}`);
@@ -84,8 +93,24 @@ function grant(permit: boolean): Layout {
     key,
     token: checkedToken(bytes.readBigUInt64BE(at)),
     waitedMs: bytes.readUInt32BE(at + (permit ? 20 : 16)),
-    slot: permit ? bytes.readUInt32BE(at + 16) : undefined,
+    slots: permit ? [bytes.readUInt32BE(at + 16)] : [],
   }));
+}
+
+/** Bit N of the hexadecimal mask stands for slot N. */
+function slotsIn(mask: string): number[] {
+  if (mask.length > MASK_DIGITS_MAX || !/^[0-9a-f]+$/.test(mask)) throw malformed("an invalid mask of slots");
+  const bits = [...BigInt(`0x${mask}`).toString(2)].reverse();
+  return bits.flatMap((bit, slot) => (bit === "1" ? [slot] : []));
+}
+
+/** `Y` has the fields of `G`, and a mask after its key. */
+function readWeightedGrant(bytes: Buffer, at: number, text: string): Reply {
+  const space = text.indexOf(" ");
+  const key = text.slice(0, Math.max(0, space));
+  const slots = slotsIn(text.slice(space + 1));
+  if (slots.length < 2 || Buffer.byteLength(key) > KEY_BYTES_MAX) throw malformed("an invalid Y frame");
+  return { ...(grant(false).read(bytes, at, key) as Grant), slots };
 }
 
 function conflict(namesLimit: boolean): Layout {
@@ -115,12 +140,16 @@ function decimal(text: string | undefined): bigint {
   return BigInt(text);
 }
 
-function readHolder(key: string, fields: string[]): Holder {
+/** Also returns the slots of the holder's mask, if it has one. */
+function readHolder(key: string, fields: string[]): [Holder, number[]] {
   const number = (index: number) => Number(decimal(fields[index]));
-  const [name = "", note = "", keys] = fields.slice(6);
+  const [place = "", name = "", note = "", keys] = fields.slice(5);
   const limit = number(4);
   const permit = limit !== EXCLUSIVE && limit !== SHARED;
-  return withJson({
+  const parts = place.split(" ");
+  const [slot, weight = "1", mask] = parts;
+  if (parts.length !== 1 && parts.length !== 3) throw malformed(`a holder with the slot ${quote(place)}`);
+  const holder = withJson({
     token: checkedToken(decimal(fields[0])),
     name,
     note,
@@ -130,31 +159,41 @@ function readHolder(key: string, fields: string[]): Holder {
     keys: keys ? keys.split(" ").map(checkedKey) : [key],
     shared: limit === SHARED,
     limit: permit ? limit : undefined,
-    slot: permit ? number(5) : undefined,
+    slot: permit ? Number(decimal(slot)) : undefined,
+    weight: Number(decimal(weight)),
   });
+  return [holder, mask === undefined ? [] : slotsIn(mask)];
 }
 
-function readState(bytes: Buffer, at: number, text: string): Answer {
-  const [first = "", version, holderCount, waiting, blockedBy, ...rest] = text.split("\r");
+function readState(bytes: Buffer, at: number, text: string): Inspected {
+  const [first = "", version, counts = "", waiting, blockedBy, ...rest] = text.split("\r");
   if (blockedBy === undefined || rest.length % HOLDER_FIELDS) throw malformed("an incomplete key state");
   const key = checkedKey(first);
   const holders: Holder[] = [];
-  while (rest.length > 0) holders.push(readHolder(key, rest.splice(0, HOLDER_FIELDS)));
+  let slots: number[] = [];
+  while (rest.length > 0) {
+    const [holder, masked] = readHolder(key, rest.splice(0, HOLDER_FIELDS));
+    holders.push(holder);
+    if (masked.length > 0) slots = masked;
+  }
+  const [holderCount, inUse = holderCount] = counts.split(" ");
   const state = {
     key,
     version: decimal(version),
     holders,
     holderCount: Number(decimal(holderCount)),
+    inUse: Number(decimal(inUse)),
     waiting: Number(decimal(waiting)),
     blockedBy: blockedBy || undefined,
   };
-  return { type: "state", id: bytes.readBigUInt64BE(at), key, state: withJson(state) };
+  return { type: "state", id: bytes.readBigUInt64BE(at), key, state: withJson(state), slots };
 }
 
 /** `A` is absent, because it answers only the request `A`, which this library never sends. */
 const LAYOUTS: Readonly<Record<string, Layout>> = {
   G: grant(false),
   P: grant(true),
+  Y: { fieldBytes: 20, textBytesMax: KEY_BYTES_MAX + 1 + MASK_DIGITS_MAX, read: readWeightedGrant },
   K: conflict(false),
   J: conflict(true),
   T: plain("timeout"),

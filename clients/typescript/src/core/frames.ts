@@ -10,6 +10,8 @@ export const EXCLUSIVE = 0;
 export const SHARED = 65_535;
 /** The version that makes the leader answer an inspection at once. */
 export const AT_ONCE = (1n << 64n) - 1n;
+/** Added to the token of an inspection, this asks for weights. Only a node with `+c` understands it. */
+export const READS_WEIGHTS = 1n << 63n;
 const HELLO_BYTES_MAX = 64;
 
 export interface AcquireFields {
@@ -35,8 +37,14 @@ function writeMicroseconds(bytes: Buffer, ms: number, offset: number): void {
   bytes.writeUInt32BE(us % 2 ** 32, offset + 4);
 }
 
-export function encodeOptions(otherLimits: boolean, held: readonly bigint[], note: string): string {
+export function encodeOptions(
+  otherLimits: boolean,
+  held: readonly bigint[],
+  note: string,
+  weight = 1,
+): string {
   const words = held.map((token) => `h${token}`);
+  if (weight > 1) words.push(`c${weight}`);
   if (otherLimits) words.unshift("o");
   if (note) words.push(`n${note}`);
   return words.join(" ");

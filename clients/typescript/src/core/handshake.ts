@@ -10,6 +10,8 @@ const NONCE_LENGTH_MIN = 16;
 export interface Banner {
   /** Whether the server has every feature that this library needs. */
   readonly supported: boolean;
+  /** Whether an inspection may ask for weights. */
+  readonly weights: boolean;
   /** Whether the node has known no serving leader for 2 s. */
   readonly leaderless: boolean;
   /** Absent until the node is a member. */
@@ -41,6 +43,7 @@ export function parseBanner(line: string): Banner {
   }
   return {
     supported: ["x", "w", "r", "i", "m", "f"].every((flag) => fields.includes(flag)),
+    weights: fields.includes("c"),
     leaderless: fields.includes("o"),
     domain,
     node,

@@ -14,8 +14,10 @@ export interface Holder {
   readonly shared: boolean;
   /** The semaphore's limit, for a permit. */
   readonly limit: number | undefined;
-  /** The permit's number, from 0 to `limit - 1`. */
+  /** The permit's number, from 0 to `limit - 1`. With a weight, the lowest one. */
   readonly slot: number | undefined;
+  /** How many permits the grant has: 1 unless it is weighted. A broker always sets it, and a test's literal need not. */
+  readonly weight?: number;
 }
 
 /** What the leader knows about a key. */
@@ -26,6 +28,8 @@ export interface KeyState {
   /** The oldest 64 holders. */
   readonly holders: readonly Holder[];
   readonly holderCount: number;
+  /** The sum of all holders' weights. A broker always sets it, and a test's literal need not. */
+  readonly inUse?: number;
   readonly waiting: number;
   /** For a free key with waiters: the held key that they wait for. */
   readonly blockedBy: string | undefined;

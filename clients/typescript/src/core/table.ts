@@ -12,6 +12,7 @@ export interface SentAcquire<A> {
   readonly caller: A;
   readonly key: string;
   readonly limit: number;
+  readonly weight: number;
   readonly stamp: Stamp;
 }
 
@@ -130,9 +131,13 @@ export class RequestTable<A, R> {
   }
 }
 
-function checkGrant({ slot, waitedMs }: Grant, { limit, stamp }: SentAcquire<unknown>, now: number): void {
+function checkGrant(
+  { slots, waitedMs }: Grant,
+  { limit, weight, stamp }: SentAcquire<unknown>,
+  now: number,
+): void {
   const permit = limit !== EXCLUSIVE && limit !== SHARED;
-  if (permit ? slot === undefined || slot >= limit : slot !== undefined) {
+  if (slots.length !== (permit ? weight : 0) || slots.some((slot) => slot >= limit)) {
     throw malformed("a grant with a wrong slot");
   }
   if (!isPossibleWait(stamp.at, now, waitedMs)) throw malformed(`the impossible wait of ${waitedMs} ms`);

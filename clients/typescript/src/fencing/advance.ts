@@ -20,7 +20,7 @@ import { sender } from "./mysql2.js";
  * Checks a ticket's fencing token against the mark of each of its keys, and raises the marks to it.
  * Call this first in the transaction that it protects. Other writers then wait until that transaction ends.
  * A reader's ticket leaves the marks as they are, so that it does not reject other readers.
- * For a permit, it checks the mark of the slot. Driver errors pass through.
+ * For a permit, it does that for the mark of each slot. Driver errors pass through.
  * It needs PostgreSQL 11 or later, or MySQL or MariaDB through `mysql2`. A function must lead to PostgreSQL.
  *
  * @throws StaleTokenError A later holder has written. Roll back.

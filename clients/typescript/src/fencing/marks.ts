@@ -1,9 +1,10 @@
 /** The `ticketing_marks` table, and its statements on PostgreSQL, which take the same locks as the other libraries. */
 
-import { checkDuration, checkKeys, checkOptions, checkToken, invalid } from "../core/checks.js";
+import { checkDuration, checkKeys, checkOptions, checkSlots, checkToken, invalid } from "../core/checks.js";
 import { InvalidInputError, quote } from "../core/errors.js";
 import { jsonFields, ownJson } from "../core/json.js";
 import { DEFAULT_MS } from "../demand.js";
+import { isWeighted } from "../runtime/weighted.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
 const IDLE_SETTING = "'idle_in_transaction_session_timeout'";
@@ -44,6 +45,8 @@ export interface Fenced {
   readonly keys: readonly string[];
   readonly token: bigint;
   readonly slot?: number | undefined;
+  /** Each slot has its own mark, so a copy of a weighted ticket must have all of them. Default: `slot` alone. */
+  readonly slots?: readonly number[] | undefined;
   readonly shared?: boolean | undefined;
   /** The default idle limit. Default: 30,000. */
   readonly leaseMs?: number | undefined;
@@ -183,16 +186,16 @@ export function prepareFence(
   // The limit travels with the marks, because every round trip delays the next holder.
   const limit = chosen ? ms : `LEAST(${ms}, ${own})`;
   const columns = ms === Infinity ? "" : `, set_config(${IDLE_SETTING}, ${limit}::bigint::text, true)`;
+  // A slot has no readers, and thousands of advisory locks would fill the server's lock table.
+  const filter = checkSlots(ticket).length > 0 ? "true" : awaitReaders(table, onlyTicket);
   return async (read) => {
-    const marks: Row[] = [];
+    const raise = (some: string[]) => raiseMarks(read, table, some, token, filter, columns);
+    const marks = ticket.shared ? [] : await raise(keys);
     for (const [index, key] of keys.entries()) {
-      if (ticket.shared) {
-        marks.push(await lockMark(read, table, key, columns));
-      } else if (index === marks.length) {
-        // One statement raises all marks, unless the query function passes on only the first row.
-        marks.push(...(await raiseMarks(read, table, keys.slice(index), token, columns, onlyTicket)));
-      }
-      const mark = marks[index]?.value;
+      // A query function may pass on only the first row.
+      const row =
+        marks[index] ?? (ticket.shared ? await lockMark(read, table, key, columns) : (await raise([key]))[0]);
+      const mark = row.value;
       if (!mark) throw unreadable();
       if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
     }
@@ -208,32 +211,35 @@ function literal(text: string): string {
   return `E'${text.replace(/[^\w ./\u0080-\uffff-]/g, hex)}'::text`;
 }
 
-/**
- * Returns the marks in the order of `keys`. A key that nobody has written may have no row to lock, so its readers and
- * writers meet at an advisory lock. The look at the table locks the row, so that pruning cannot remove it meanwhile.
- *
- * At SERIALIZABLE, that look conflicts with the writers of other keys, so a transaction's `onlyTicket` takes the advisory
- * lock without it. A transaction with thousands of tickets would run out of those locks.
- */
+/** Returns the marks in the order of `keys`. The server evaluates `filter` for each key before it locks that row. */
 function raiseMarks(
   read: Read,
   table: string,
   keys: string[],
   token: bigint,
+  filter: string,
   columns: string,
-  onlyTicket: boolean,
 ): ReturnType<Read> {
-  const awaitReaders = "pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL";
   return read(
     `INSERT INTO ${table} AS mark (key, token)
-      SELECT wanted.key, ${token}::bigint FROM (VALUES (${keys.map(literal).join("), (")})) AS wanted (key) WHERE CASE
-        WHEN ${onlyTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ${awaitReaders}
-        WHEN (SELECT true FROM ${table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)
-          THEN true
-        ELSE ${awaitReaders} END
+      SELECT wanted.key, ${token}::bigint FROM (VALUES (${keys.map(literal).join("), (")})) AS wanted (key) WHERE ${filter}
       ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
       RETURNING token::text AS value${columns}`,
   );
+}
+
+/**
+ * A key that nobody has written may have no row to lock, so its readers and writers meet at an advisory lock. The look
+ * at the table locks the row, so that pruning cannot remove it meanwhile.
+ *
+ * At SERIALIZABLE, that look conflicts with the writers of other keys, so a transaction's `onlyTicket` takes the advisory
+ * lock without it. A transaction with thousands of tickets would run out of those locks.
+ */
+function awaitReaders(table: string, onlyTicket: boolean): string {
+  const lock = "pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL";
+  return `CASE WHEN ${onlyTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ${lock}
+    WHEN (SELECT true FROM ${table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE) THEN true
+    ELSE ${lock} END`;
 }
 
 /**
@@ -259,9 +265,17 @@ async function lockMark(read: Read, table: string, key: string, columns: string)
 }
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
-export function markKeys({ keys, slot }: Fenced): string[] {
-  return checkKeys(keys)
-    .map((key) => (slot === undefined || slot === null ? key : `${key} ${slot}`))
+export function markKeys(ticket: Fenced): string[] {
+  const keys = checkKeys(ticket.keys);
+  const slots = checkSlots(ticket);
+  if (slots.length < 2 && isWeighted({ keys, token: ticket.token }))
+    throw invalid(
+      "slots",
+      ticket.slots,
+      "all slots of this weighted grant, so pass the ticket or copy its slots",
+    );
+  return keys
+    .flatMap((key) => (slots.length > 0 ? slots.map((slot) => `${key} ${slot}`) : key))
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
 }
 

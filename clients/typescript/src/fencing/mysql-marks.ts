@@ -16,6 +16,11 @@ const NO_SUCH_SAVEPOINT = 1305;
 const OUT_OF_RANGE = 1690;
 /** Percona XtraDB Cluster and MariaDB Galera may refuse named locks. */
 const NO_NAMED_LOCKS = [1105, 1235];
+/** The server limits a statement's columns, and takes long to plan thousands of subqueries. */
+const KEYS_PER_READ = 100;
+
+/** The value of each key's mark, or undefined for a missing row. */
+type Marks = (bigint | undefined)[];
 
 /** One ticket's marks in one transaction. */
 export class MySqlMarks {
@@ -36,26 +41,22 @@ export class MySqlMarks {
   /** Advances the marks in a transaction that has read nothing. A writer needs one statement. */
   async advance(): Promise<void> {
     if (!this.#shared) return this.#raise();
-    for (const key of this.#keys) this.#refuseStaleToken(key, await this.#lockInTurn(key));
+    this.#refuseStaleToken(await this.#lockInTurn());
   }
 
   /** Advances the marks in a transaction that may have a snapshot, and fails if that shows outdated marks. */
   async advanceAfterReads(): Promise<void> {
     const seen = await this.#probeSnapshot();
-    const changed = new Map<string, bigint>();
-    for (const [key, before] of seen) {
-      // A reader that sees its own insert must not queue behind those that wait for that row.
-      const locking = this.#shared && before === undefined ? this.#lockInTurn(key) : this.#lock(key);
-      // With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
-      const mark = await tolerating([RECORD_CHANGED], locking);
-      if (mark === undefined) throw new StaleSnapshotError(key);
-      this.#refuseStaleToken(key, mark);
-      if (mark !== (before ?? 0n)) changed.set(key, mark);
-    }
+    // A reader that sees its own insert must not queue behind those that wait for that row.
+    const locking = this.#shared && seen.includes(undefined) ? this.#lockInTurn() : this.#lock();
+    // With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
+    const marks = await tolerating([RECORD_CHANGED], locking);
+    if (!marks) throw new StaleSnapshotError(this.#keys[0] as string);
+    this.#refuseStaleToken(marks);
+    const differing = (other: Marks) => this.#keys.find((_, at) => (marks[at] ?? 0n) !== (other[at] ?? 0n));
     // A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
-    for (const [key, mark] of changed) {
-      if (mark !== ((await this.#read(key)) ?? 0n)) throw new StaleSnapshotError(key);
-    }
+    const outdated = differing(seen) && differing(await this.#read());
+    if (outdated) throw new StaleSnapshotError(outdated);
     if (!this.#shared) await this.#raise();
   }
 
@@ -66,11 +67,10 @@ export class MySqlMarks {
   }
 
   /** Returns the marks as the transaction sees them, without locks. Throws if no transaction is open. */
-  async #probeSnapshot(): Promise<Map<string, bigint | undefined>> {
-    const seen = new Map<string, bigint | undefined>();
+  async #probeSnapshot(): Promise<Marks> {
     // InnoDB discards the snapshot at the rollback, if the transaction had touched no table before.
     await this.send("SAVEPOINT ticketing_probe");
-    for (const key of this.#keys) seen.set(key, await this.#read(key));
+    const seen = await this.#read();
     if (!(await this.#trySavepoint("ROLLBACK TO SAVEPOINT ticketing_probe"))) throw new NoTransactionError();
     return seen;
   }
@@ -78,55 +78,62 @@ export class MySqlMarks {
   /** Locks, checks and raises a writer's marks. It reads them only if the INSERT overflows or warns. */
   async #raise(): Promise<void> {
     const token = this.#token;
-    const rows = this.#keys.map((key) => `(${literal(key)}, ${token})`);
     // This is the integer 1 or 0, even if a hand-made table keeps its tokens as decimals or text.
     const stale = `(CAST(token AS DECIMAL(20)) > ${token})`;
     // An INSERT returns no rows, so it reports a stale token by overflowing: ~0 + 1 is an error in every SQL mode.
-    const sql = `INSERT INTO ${this.table} (\`key\`, token) VALUES ${rows}
-      ON DUPLICATE KEY UPDATE token = IF(${stale}, ~0 + ${stale}, ${token})`;
+    const sql = `INSERT ${this.#rows(token)} ON DUPLICATE KEY UPDATE token = IF(${stale}, ~0 + ${stale}, ${token})`;
     const result = await tolerating([OUT_OF_RANGE], this.send(sql));
     if (Object(result).warningStatus === 0) return; // After an overflow there is no result.
-    let stored = true;
-    for (const key of this.#keys) {
-      const mark = (await this.#read(key, "FOR UPDATE")) ?? 0n;
-      this.#refuseStaleToken(key, mark);
-      stored &&= mark === token;
-    }
+    const marks = await this.#read("FOR UPDATE");
+    this.#refuseStaleToken(marks);
     // Without strict mode, a narrow column cuts the value off with only a warning.
     const expected =
       'a table that stores whole keys and tokens, as that of marksSchema({ dialect: "mysql" }) does';
-    if (!stored) throw new InvalidInputError("table", quote(this.table), expected);
+    if (marks.some((mark) => mark !== token))
+      throw new InvalidInputError("table", quote(this.table), expected);
   }
 
-  /** Locks a mark and returns it unchanged. It inserts a missing row, because only a row can be locked. */
-  async #lock(key: string): Promise<bigint> {
-    const row = `INTO ${this.table} (\`key\`, token) VALUES (${literal(key)}, 0)`;
+  /** Locks the marks and returns them unchanged. It inserts missing rows, because only a row can be locked. */
+  async #lock(): Promise<Marks> {
+    const rows = this.#rows(0n);
     await this.send(
-      this.#shared ? `INSERT IGNORE ${row}` : `INSERT ${row} ON DUPLICATE KEY UPDATE token = token`,
+      this.#shared ? `INSERT IGNORE ${rows}` : `INSERT ${rows} ON DUPLICATE KEY UPDATE token = token`,
     );
-    return (await this.#read(key, this.#shared ? "LOCK IN SHARE MODE" : "FOR UPDATE")) ?? 0n;
+    return this.#read(this.#shared ? "LOCK IN SHARE MODE" : "FOR UPDATE");
   }
 
   /**
    * Calls `#lock` for a reader, under a named lock that all libraries share. Several readers that wait for a row would
    * deadlock if its insert were rolled back. The row lock alone keeps the mark safe, so the named lock is optional.
    */
-  async #lockInTurn(key: string): Promise<bigint> {
+  async #lockInTurn(): Promise<Marks> {
+    const [key = ""] = this.#keys; // A reader has one key.
     const name = `SHA2(CONCAT_WS(' ', DATABASE(), '${this.table}', '${hex(key)}'), 256)`;
     const call = (expression: string) => tolerating(NO_NAMED_LOCKS, this.send(`SELECT ${expression}`));
     await call(`GET_LOCK(${name}, @@innodb_lock_wait_timeout)`);
-    const mark = await this.#lock(key).catch(async (error) => {
+    const marks = await this.#lock().catch(async (error) => {
       await call(`RELEASE_LOCK(${name})`).catch(() => {});
       throw error;
     });
     await call(`RELEASE_LOCK(${name})`);
-    return mark;
+    return marks;
   }
 
-  async #read(key: string, lock = ""): Promise<bigint | undefined> {
-    const sql = `SELECT token FROM ${this.table} WHERE \`key\` = ${literal(key)} ${lock}`;
-    const [row] = (await this.send(sql)) as [string][];
-    return row && BigInt(row[0]);
+  #rows(token: bigint): string {
+    return `INTO ${this.table} (\`key\`, token) VALUES ${this.#keys.map((key) => `(${literal(key)}, ${token})`)}`;
+  }
+
+  /** Each key has its own subquery. With IN, the server could scan a small table and lock the rows of other keys. */
+  async #read(lock = ""): Promise<Marks> {
+    const select = (key: string) =>
+      `(SELECT token FROM ${this.table} WHERE \`key\` = ${literal(key)} ${lock})`;
+    const marks: Marks = [];
+    for (let at = 0; at < this.#keys.length; at += KEYS_PER_READ) {
+      const sql = `SELECT ${this.#keys.slice(at, at + KEYS_PER_READ).map(select)}`;
+      const [row] = (await this.send(sql)) as [(string | null)[]];
+      marks.push(...row.map((text) => (text === null ? undefined : BigInt(text))));
+    }
+    return marks;
   }
 
   /** Sends a statement that names a savepoint. Returns false if the savepoint is gone, as after a transaction's end. */
@@ -134,8 +141,11 @@ export class MySqlMarks {
     return (await tolerating([NO_SUCH_SAVEPOINT], this.send(sql))) !== undefined;
   }
 
-  #refuseStaleToken(key: string, mark: bigint): void {
-    if (mark > this.#token) throw new StaleTokenError(key, this.#token, mark);
+  #refuseStaleToken(marks: Marks): void {
+    for (const [at, key] of this.#keys.entries()) {
+      const mark = marks[at] ?? 0n;
+      if (mark > this.#token) throw new StaleTokenError(key, this.#token, mark);
+    }
   }
 }
 

@@ -7,6 +7,7 @@ import {
   encodeClockSample,
   encodeReadsQueueFull,
   encodeRepeatable,
+  READS_WEIGHTS,
   type Repeatable,
   TOKEN_LIMIT,
 } from "../core/frames.js";
@@ -74,6 +75,7 @@ export class Session {
   /** The reason that the node gave for closing the session: `moved`, or that of its `E` frame. */
   farewell: string | undefined;
   readonly #socket: Socket;
+  readonly #knowsWeights: boolean;
   readonly #decoder = new Decoder();
   readonly #table: RequestTable<AcquireCaller, RepeatableCaller>;
   readonly #watchdog = new Alarm((time) => this.#checkSilence(time));
@@ -101,6 +103,7 @@ export class Session {
     this.domain = banner.domain;
     this.leaderless = banner.leaderless;
     this.#socket = socket;
+    this.#knowsWeights = banner.weights;
     this.#freezesSurvived = freezesBefore;
     this.#handshakeFroze = freezesBefore !== this.#freezesAtOpening;
     this.#table = new RequestTable(roundTripMs);
@@ -194,19 +197,22 @@ export class Session {
   sendAcquire(
     frame: Buffer,
     owner: bigint,
-    key: string,
-    limit: number,
+    { keys: [key], limit, weight }: { keys: readonly [string, ...string[]]; limit: number; weight: number },
     caller: AcquireCaller,
     time: number,
   ): Stamp {
     const stamp = this.#write(frame, time);
     this.acquiresSent++;
-    this.#table.addAcquire(owner, { caller, key, limit, stamp });
+    this.#table.addAcquire(owner, { caller, key, limit, weight, stamp });
     return stamp;
   }
 
   sendRepeatable(request: Repeatable, caller: RepeatableCaller, time: number): Stamp {
-    const stamp = this.#write(encodeRepeatable(request), time);
+    const sent =
+      request.op === "inspect" && this.#knowsWeights
+        ? { ...request, token: request.token | READS_WEIGHTS }
+        : request;
+    const stamp = this.#write(encodeRepeatable(sent), time);
     this.#table.addRepeatable(request, caller, stamp);
     return stamp;
   }

@@ -37,6 +37,8 @@ export interface BrokerEvent {
 export interface DetailedEvent extends BrokerEvent {
   /** All keys of the call. Empty for sessions. */
   readonly keys: readonly string[];
+  /** How many permits the call asks for: 1 unless it is weighted. A broker always sets it. */
+  readonly weight?: number;
   /** When it happened, in milliseconds since 1970. The hook runs later. */
   readonly time: number;
   /** For `failed`: the error's `unavailable`. */
@@ -46,7 +48,7 @@ export interface DetailedEvent extends BrokerEvent {
 }
 
 type Hook = (event: DetailedEvent) => unknown;
-type Flags = Partial<Pick<DetailedEvent, "unavailable" | "endsHold">>;
+type Flags = Partial<Pick<DetailedEvent, "unavailable" | "endsHold" | "weight">>;
 
 const QUEUE_MAX = 10_000;
 /** A lease lasts a second at least, so nobody means a shorter one than this. */
@@ -63,6 +65,7 @@ export class Reporter {
   constructor(
     readonly telemetry: Telemetry,
     private readonly keys: readonly string[],
+    private readonly weight = 1,
   ) {
     if (telemetry.observed) this.#context = new AsyncResource("ticketing.call");
   }
@@ -81,7 +84,15 @@ export class Reporter {
   }
 
   emit(kind: BrokerEvent["kind"], detail = "", durationMs = 0, flags?: Flags): void {
-    this.telemetry.emit(kind, this.keys, detail, durationMs, flags, this.#context);
+    if (!this.telemetry.observed) return;
+    this.telemetry.emit(
+      kind,
+      this.keys,
+      detail,
+      durationMs,
+      { ...flags, weight: this.weight },
+      this.#context,
+    );
   }
 }
 
@@ -142,11 +153,12 @@ export class Telemetry {
   ): void {
     const onEvent = this.#onEvent;
     if (!onEvent) return;
-    const { unavailable = false, endsHold = false } = flags ?? {};
+    const { unavailable = false, endsHold = false, weight = 1 } = flags ?? {};
     const event = {
       kind,
       key: keys[0] ?? "",
       keys,
+      weight,
       detail,
       durationMs,
       time: wallMs(),

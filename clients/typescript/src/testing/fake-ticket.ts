@@ -1,5 +1,5 @@
 import type { Keys } from "../broker.js";
-import { checkFlag, checkKeys, checkLease, checkOptions, checkToken } from "../core/checks.js";
+import { checkFlag, checkKeys, checkLease, checkOptions, checkSlots, checkToken } from "../core/checks.js";
 import { EXCLUSIVE, SHARED } from "../core/frames.js";
 import { extensionEnd } from "../core/lease.js";
 import { DEFAULT_MS } from "../demand.js";
@@ -14,6 +14,8 @@ export interface FakeTicketOptions {
   readonly token?: bigint | undefined;
   /** A permit's number. */
   readonly slot?: number | undefined;
+  /** The numbers of a weighted grant's permits. Default: `slot` alone. */
+  readonly slots?: readonly number[] | undefined;
   /** Default: false. */
   readonly shared?: boolean | undefined;
 }
@@ -30,7 +32,7 @@ let lastToken = 0n;
  * It locks nothing, so use `startTestNode` to test exclusion.
  */
 export function fakeTicket(keys: Keys, options: FakeTicketOptions = {}): FakeTicket {
-  checkOptions(options, ["token", "slot", "shared"]);
+  checkOptions(options, ["token", "slot", "slots", "shared"]);
   const terms = {
     keys: checkKeys(keys),
     limit: checkFlag("shared", options.shared, false) ? SHARED : EXCLUSIVE,
@@ -48,7 +50,7 @@ export function fakeTicket(keys: Keys, options: FakeTicketOptions = {}): FakeTic
     tickets: new OpenSet(),
   };
   const reporter = new Reporter(new Telemetry(undefined, undefined), terms.keys);
-  const granted = { token, slot: options.slot, domain: undefined, end: now() + DEFAULT_MS };
+  const granted = { token, slots: checkSlots(options), domain: undefined, end: now() + DEFAULT_MS };
   return Object.assign(new Ticket(issuer, reporter, terms, granted), {
     lose() {
       for (const observer of issuer.cluster.domainObservers) observer("the test called lose()");

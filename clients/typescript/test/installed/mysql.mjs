@@ -71,6 +71,21 @@ check("the marks need a transaction, and no idle limit", [...ALL, "client"], 0, 
 });
 
 check(
+  "thousands of slots are fenced in a transaction of your own",
+  ["pool"],
+  0,
+  async (_, { transaction }) => {
+    const advance = (token, slots) =>
+      transaction((tx) => advanceMarks(tx, fakeTicket("gpu", { token, slots })));
+    const all = Array.from({ length: 2050 }, (_, slot) => slot);
+    await advance(3n, [999]);
+    await assert.rejects(advance(2n, all), { key: "gpu 999", mark: 3n });
+    await advance(4n, all);
+    assert.equal((await rival.query("SELECT * FROM ticketing_marks WHERE token = 4"))[0].length, all.length);
+  },
+);
+
+check(
   "an old snapshot is refused, and the probe leaves none",
   ALL,
   1,

@@ -36,7 +36,7 @@ const began = Date.now();
 await Promise.all([
   traced("timeout", () => broker.lock("a", { waitMs: 300 })),
   traced("cancelled", () => broker.lock("a", { signal: AbortSignal.timeout(10) })),
-  traced("conflict", () => broker.semaphore("a", { limit: 2 })),
+  traced("conflict", () => broker.semaphore("a", { limit: 2, weight: 2 })),
 ]);
 const ended = Date.now();
 await node.expire("a");
@@ -58,6 +58,7 @@ for (const [outcome, parent] of parents) {
     ["ticketing.acquire", "ticketing", parent],
   );
   assert.equal(attributes["ticketing.key"], outcome === "granted" ? "a,b" : "a");
+  assert.equal(attributes["ticketing.weight"], outcome === "conflict" ? 2 : undefined);
   assert.equal(status.code === SpanStatusCode.ERROR, ["conflict", "unavailable"].includes(outcome));
 }
 const ms = ([seconds, nanoseconds]) => seconds * 1000 + nanoseconds / 1e6;

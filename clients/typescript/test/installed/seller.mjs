@@ -29,7 +29,7 @@ let database;
 let outer;
 let sale;
 
-async function sell({ keys, limit, shared, idle_ms, lease_ms, hook }) {
+async function sell({ keys, limit, weight, shared, idle_ms, lease_ms, hook }) {
   sale = { controller: new AbortController(), steps: new EventEmitter() };
   const steps = on(sale.steps, "step");
   const options = {
@@ -37,7 +37,7 @@ async function sell({ keys, limit, shared, idle_ms, lease_ms, hook }) {
     waitMs: 60_000,
     idleTimeoutMs: idle_ms === 0 ? Infinity : idle_ms,
     signal: sale.controller.signal,
-    ...(limit ? { limit } : { shared }),
+    ...(limit ? { limit, weight: weight ?? undefined } : { shared }),
   };
   const work = async (transaction, ticket) => {
     sale.ticket = ticket;

@@ -4,7 +4,6 @@ import java.net.ProtocolException;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
-import java.util.OptionalInt;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BiConsumer;
@@ -436,11 +435,9 @@ final class Acquire extends Request {
 
   void replied(Session from, Reply reply) throws ProtocolException {
     boolean grant = reply.token() != 0;
-    boolean permit = request.isPermit();
     if (!reply.text().equals(request.key())
         || grant
-            && (permit != (reply.opcode() == 'P')
-                || permit && reply.detail() >= request.limit
+            && (!request.fits(reply.slots())
                 || reply.waitedMs() * Time.MS > 1.003 * (timers.now - sentAt) + 2 * Time.MS)) {
       throw new ProtocolException("a reply does not fit its acquire");
     }
@@ -449,7 +446,7 @@ final class Acquire extends Request {
     session = null;
     stopInspecting();
     switch (reply.opcode()) {
-      case 'G', 'P' -> granted(from, reply, permit);
+      case 'G', 'P', 'Y' -> granted(from, reply);
       case 'T' -> {
         if (wait != 0) {
           from.served(timers.now);
@@ -464,16 +461,12 @@ final class Acquire extends Request {
       case 'B' -> busy(from);
       case 'F' -> fail(TicketException.queueFull(name()));
       case 'D' -> fail(TicketException.denied(name()));
-      case 'U' ->
-          fail(
-              new TicketException(
-                  Kind.UNSUPPORTED,
-                  "a node is too old to lock '" + name() + "' in this way; finish the upgrade"));
+      case 'U' -> fail(unsupported());
       default -> {
         String use =
             reply.opcode() == 'K'
                 ? "with another limit"
-                : reply.detail() == 0 ? "as a lock" : "with limit " + reply.detail();
+                : reply.limit() == 0 ? "as a lock" : "with limit " + reply.limit();
         fail(
             new TicketException(
                 Kind.CONFLICT,
@@ -486,20 +479,13 @@ final class Acquire extends Request {
     }
   }
 
-  private void granted(Session from, Reply reply, boolean permit) {
+  private void granted(Session from, Reply reply) {
     if (!engine.pool.accept(from, from.domain)) {
       fail(indeterminate("a node of another domain granted it"));
       return;
     }
     long end = Lease.grantEnd(sentAt, timers.now, reply.waitedMs() * Time.MS, request.leaseSeconds);
-    Lease lease =
-        new Lease(
-            engine,
-            request,
-            origin,
-            reply.token(),
-            permit ? OptionalInt.of((int) reply.detail()) : OptionalInt.empty(),
-            end);
+    Lease lease = new Lease(engine, request, origin, reply.token(), reply.slots(), end);
     if (end - timers.now <= request.budget) {
       fail(
           new TicketException(
@@ -712,6 +698,14 @@ final class Acquire extends Request {
 
   private TicketException timeout(String reason) {
     return new TicketException(Kind.TIMEOUT, "timed out waiting for '" + name() + "': " + reason);
+  }
+
+  private TicketException unsupported() {
+    String cause =
+        request.weight > 1
+            ? "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"
+            : "a node is too old for this request; finish the upgrade";
+    return new TicketException(Kind.UNSUPPORTED, "cannot lock '" + name() + "': " + cause);
   }
 
   private TicketException silence() {

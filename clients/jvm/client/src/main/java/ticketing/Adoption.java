@@ -66,9 +66,9 @@ final class Adoption {
                   new Lease(
                       engine,
                       request,
-                      new Origin(request.keys, Map.of()),
+                      new Origin(request.keys, holder.weight(), Map.of()),
                       token,
-                      holder.slot(),
+                      inspection.slots,
                       reply.provenEnd);
               // The caller's thread may cancel the result at any moment.
               if (result.complete(lease)) {

@@ -268,7 +268,7 @@ final class Engine {
   private void match(Session session, Reply reply) throws ProtocolException {
     if (reply.opcode() == 'V') {
       pool.notLeading(session);
-    } else if ("GPXS".indexOf(reply.opcode()) >= 0
+    } else if ("GPYXS".indexOf(reply.opcode()) >= 0
         || "RN".indexOf(reply.opcode()) >= 0 && Wire.isToken(reply.id())) {
       session.served(timers.now);
     }

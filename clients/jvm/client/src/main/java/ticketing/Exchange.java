@@ -22,7 +22,7 @@ final class Exchange {
             .withAutoExtend(false)
             .withWait(Duration.ofNanos(Control.DEADLINE));
     Acquire acquire =
-        new Acquire(loop.engine, request, new Origin(request.keys, Map.of()), Time.now(), false);
+        new Acquire(loop.engine, request, new Origin(request.keys, 1, Map.of()), Time.now(), false);
     acquire.replacesLease = true;
     acquire.result.thenAccept(Lease::abandon);
     Call<Lease> shorter = loop.call(acquire.result, acquire::start, acquire::abandon);

@@ -76,6 +76,15 @@ final class Explanations {
             + "' for "
             + holder.held().toMillis()
             + " ms";
+    if (request.isPermit() && (request.weight > 1 || state.inUse() != state.holderCount())) {
+      return held
+          + ", with "
+          + state.inUse()
+          + " of "
+          + request.limit
+          + " permits in use, and the call needs "
+          + request.weight;
+    }
     return request.limit == Wire.SHARED && holder.shared()
         ? held + ", and new readers queue behind a waiting writer"
         : held;

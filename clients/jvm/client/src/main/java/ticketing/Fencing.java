@@ -9,7 +9,7 @@ import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Objects;
-import java.util.OptionalInt;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
@@ -217,9 +217,9 @@ public final class Fencing {
   }
 
   /**
-   * Checks and raises the ticket's marks. A reader's ticket only checks them. Call it first in the
-   * transaction, and release the ticket only after the commit or rollback. On MySQL and MariaDB, it
-   * sets no idle limit.
+   * Checks and raises the ticket's marks, one for each key or slot. A reader's ticket only checks
+   * them. Call it first in the transaction, and release the ticket only after the commit or
+   * rollback. On MySQL and MariaDB, it sets no idle limit.
    *
    * @throws StaleTokenException if a later holder has written
    * @throws InvalidInputException if the connection is in autocommit mode or to an unsupported
@@ -294,17 +294,16 @@ public final class Fencing {
   }
 
   private MySqlMarks mySqlMarks(MySqlSession session, Ticket ticket) {
-    List<String> keys = markKeys(ticket.keys(), ticket.slot());
-    return new MySqlMarks(session, table, keys, ticket.token(), ticket.isShared());
+    return new MySqlMarks(session, table, markKeys(ticket), ticket.token(), ticket.isShared());
   }
 
   private long advanceOnPostgres(Connection connection, Ticket ticket, boolean oneTicket)
       throws SQLException {
     PostgresMarks marks = new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, oneTicket);
-    List<String> keys = markKeys(ticket.keys(), ticket.slot());
+    List<String> keys = markKeys(ticket);
     return ticket.isShared()
         ? marks.check(connection, keys.get(0), ticket.token())
-        : marks.raise(connection, keys, ticket.token());
+        : marks.raise(connection, keys, ticket.token(), ticket.slots().isEmpty());
   }
 
   /**
@@ -339,9 +338,9 @@ public final class Fencing {
   /**
    * All libraries lock rows in UTF-8 order, so that they cannot deadlock. Java's own order differs.
    */
-  static List<String> markKeys(List<String> keys, OptionalInt slot) {
-    return keys.stream()
-        .map(key -> slot.isPresent() ? key + " " + slot.getAsInt() : key)
+  static List<String> markKeys(Ticket ticket) {
+    Stream<String> ofSlots = ticket.slots().stream().map(slot -> ticket.key() + " " + slot);
+    return (ticket.slots().isEmpty() ? ticket.keys().stream() : ofSlots)
         .sorted(Comparator.comparing(key -> key.getBytes(UTF_8), Arrays::compareUnsigned))
         .toList();
   }

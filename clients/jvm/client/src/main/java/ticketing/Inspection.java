@@ -1,6 +1,7 @@
 package ticketing;
 
 import java.net.ProtocolException;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketException.Kind;
@@ -16,6 +17,9 @@ class Inspection extends Request {
   private final long token;
   private final long deadline;
   @Nullable Session session;
+
+  /** The slots of the grant that the token names, once the result is there. */
+  List<Integer> slots = List.of();
 
   /** The session on which this call has left its request open. */
   private @Nullable Session left;
@@ -72,7 +76,8 @@ class Inspection extends Request {
   final void send(Session target) {
     engine.unsent.remove(this);
     await(target, engine.newId());
-    engine.shell.write(target, Wire.inspect(id, version, token, key));
+    long asked = target.knowsWeights ? token | Wire.READS_WEIGHTS : token;
+    engine.shell.write(target, Wire.inspect(id, version, asked, key));
   }
 
   private void await(Session target, long request) {
@@ -110,6 +115,9 @@ class Inspection extends Request {
     KeyState state = opcode == 'S' ? reply.state() : null;
     if ("SVBD".indexOf(opcode) < 0 || !key.equals(state == null ? reply.text() : state.key())) {
       throw new ProtocolException("a reply does not fit its inspection");
+    }
+    if (state != null && token != 0) {
+      slots = reply.slotsOf(token);
     }
     from.inspections.remove(id);
     session = null;

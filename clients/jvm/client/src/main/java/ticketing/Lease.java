@@ -1,8 +1,8 @@
 package ticketing;
 
 import java.lang.System.Logger.Level;
+import java.util.List;
 import java.util.Objects;
-import java.util.OptionalInt;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
@@ -27,7 +27,7 @@ final class Lease extends Timers.Task {
   final Engine engine;
   final LockRequest request;
   final long token;
-  final OptionalInt slot;
+  final List<Integer> slots;
   final Banner.Domain domain;
 
   /** Completes on the I/O thread: with true after a loss, and with false after a release. */
@@ -63,12 +63,18 @@ final class Lease extends Timers.Task {
 
   private @Nullable CompletableFuture<Boolean> release;
 
-  Lease(Engine engine, LockRequest request, Origin origin, long token, OptionalInt slot, long end) {
+  Lease(
+      Engine engine,
+      LockRequest request,
+      Origin origin,
+      long token,
+      List<Integer> slots,
+      long end) {
     this.engine = engine;
     this.request = request.withoutOuter();
     this.origin = origin;
     this.token = token;
-    this.slot = slot;
+    this.slots = slots;
     this.end = end;
     domain = Objects.requireNonNull(engine.pool.domain);
     timers = engine.timers;

@@ -19,6 +19,7 @@ import org.jspecify.annotations.Nullable;
 public final class LockRequest {
   final List<String> keys;
   final int limit;
+  int weight = 1;
   @Nullable Duration maxWait;
 
   /** 0 means no limit. */
@@ -65,12 +66,29 @@ public final class LockRequest {
     return checked(List.of(key), Wire.SHARED);
   }
 
-  /** Asks for one permit of a semaphore that admits 1 to 10,000 holders. */
+  /** Asks for one of the 1 to 10,000 permits of a semaphore. {@link #withWeight} asks for more. */
   public static LockRequest permit(String name, int limit) {
     if (limit < 1 || limit > 10_000) {
       throw new InvalidInputException("limit", limit, "from 1 to 10000");
     }
     return checked(List.of(name), limit);
+  }
+
+  /**
+   * Asks for several permits of a semaphore. The call gets all of them or none, in arrival order,
+   * under one lease and one fencing token, and {@link Ticket#slots} says which ones. Above 1, it
+   * fails with the kind {@code UNSUPPORTED} until the cluster's upgrade to 2.0 is finished.
+   *
+   * @param permits 1, which is the default, to the semaphore's limit
+   */
+  public LockRequest withWeight(int permits) {
+    if (!isPermit()) {
+      throw new InvalidInputException("weight", permits, "absent, except for a semaphore's permit");
+    }
+    if (permits < 1 || permits > limit) {
+      throw new InvalidInputException("weight", permits, "from 1 to the limit of " + limit);
+    }
+    return with(copy -> copy.weight = permits);
   }
 
   /**
@@ -189,6 +207,13 @@ public final class LockRequest {
     return limit != 0 && limit != Wire.SHARED;
   }
 
+  /** Returns whether a grant of this request can have these slots, which are in rising order. */
+  boolean fits(List<Integer> slots) {
+    return isPermit()
+        ? slots.size() == weight && slots.getFirst() >= 0 && slots.getLast() < limit
+        : slots.isEmpty();
+  }
+
   String key() {
     return keys.get(0);
   }
@@ -229,6 +254,7 @@ public final class LockRequest {
 
   private LockRequest with(Consumer<LockRequest> change) {
     LockRequest copy = new LockRequest(keys, limit);
+    copy.weight = weight;
     copy.maxWait = maxWait;
     copy.maxWaiting = maxWaiting;
     copy.leaseSeconds = leaseSeconds;

@@ -25,6 +25,9 @@ record MySqlMarks(
   private static final int RECORD_CHANGED = 1020;
   private static final int OUT_OF_RANGE = 1690;
 
+  /** The server limits a statement's columns, and takes long to plan thousands of subqueries. */
+  private static final int KEYS_PER_READ = 100;
+
   /** Percona XtraDB Cluster and MariaDB Galera may refuse named locks with these codes. */
   private static final List<Integer> NO_NAMED_LOCKS = List.of(1105, 1235);
 
@@ -82,7 +85,7 @@ record MySqlMarks(
   private SQLException oldSnapshot(@Nullable SQLException cause) {
     return new SQLTransactionRollbackException(
         "cannot fence "
-            + keys
+            + keys.subList(0, Math.min(keys.size(), 16))
             + ": this transaction began reading before another holder committed, so it would read outdated rows;"
             + " roll back, and begin it after taking the lock (with JPA, use withConnectionRelease())",
         "40001",
@@ -94,7 +97,7 @@ record MySqlMarks(
         " INTO "
             + table
             + " (`key`, token) VALUES "
-            + eachKey(hex -> "(x'" + hex + "', " + mark + ")");
+            + each(keys, hex -> "(x'" + hex + "', " + mark + ")");
     // A hand-made table may keep its tokens as text, where 5 is above 10.
     String raise = "token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), " + mark + ")";
     session.execute(
@@ -107,7 +110,7 @@ record MySqlMarks(
    */
   private void insertInTurn() throws SQLException {
     String name =
-        eachKey(hex -> "SHA2(CONCAT_WS(' ', DATABASE(), '" + table + "', '" + hex + "'), 256)");
+        each(keys, hex -> "SHA2(CONCAT_WS(' ', DATABASE(), '" + table + "', '" + hex + "'), 256)");
     try {
       session.execute("SELECT GET_LOCK(" + name + ", @@innodb_lock_wait_timeout)");
     } catch (SQLException e) {
@@ -152,13 +155,16 @@ record MySqlMarks(
   /** With IN, the server could scan a small table and lock the rows of other keys. */
   private long[] read(String value, String locking) throws SQLException {
     String select = "(SELECT " + value + " FROM " + table;
-    String columns = eachKey(hex -> select + " WHERE `key` = x'" + hex + "'" + locking + ")");
     long[] marks = new long[keys.size()];
-    try (Statement statement = session.connection().createStatement();
-        ResultSet row = statement.executeQuery("SELECT " + columns)) {
-      if (row.next()) {
-        for (int index = 0; index < marks.length; index++) {
-          marks[index] = row.getLong(index + 1);
+    for (int from = 0; from < marks.length; from += KEYS_PER_READ) {
+      List<String> some = keys.subList(from, Math.min(marks.length, from + KEYS_PER_READ));
+      String columns = each(some, hex -> select + " WHERE `key` = x'" + hex + "'" + locking + ")");
+      try (Statement statement = session.connection().createStatement();
+          ResultSet row = statement.executeQuery("SELECT " + columns)) {
+        if (row.next()) {
+          for (int index = 0; index < some.size(); index++) {
+            marks[from + index] = row.getLong(index + 1);
+          }
         }
       }
     }
@@ -166,7 +172,7 @@ record MySqlMarks(
   }
 
   /** Hex makes the stored bytes independent of the connection's character set. */
-  private String eachKey(UnaryOperator<String> sql) {
+  private static String each(List<String> keys, UnaryOperator<String> sql) {
     return keys.stream()
         .map(key -> sql.apply(HexFormat.of().formatHex(key.getBytes(UTF_8))))
         .collect(Collectors.joining(", "));

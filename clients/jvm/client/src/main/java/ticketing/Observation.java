@@ -11,14 +11,21 @@ public final class Observation {
   private final Event event;
   private final Instant time;
   private final List<String> keys;
+  private final int weight;
   private final String outcome;
   private final @Nullable Object context;
 
   Observation(
-      Event event, Instant time, List<String> keys, String outcome, @Nullable Object context) {
+      Event event,
+      Instant time,
+      List<String> keys,
+      int weight,
+      String outcome,
+      @Nullable Object context) {
     this.event = event;
     this.time = time;
     this.keys = keys;
+    this.weight = weight;
     this.outcome = outcome;
     this.context = context;
   }
@@ -36,6 +43,11 @@ public final class Observation {
   /** Returns the lock's keys, or an empty list for the event of a connection. */
   public List<String> keys() {
     return keys;
+  }
+
+  /** Returns how many permits the call asks for, which is 1 unless it is weighted. */
+  public int weight() {
+    return weight;
   }
 
   /**

@@ -19,20 +19,24 @@ import java.util.List;
  *     server's lock table if every key took an advisory lock.
  */
 record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicket) {
-  // Each key takes its advisory lock and its row before the next key does, as in every library.
-  // At SERIALIZABLE, reading the table would make the sales of different keys conflict.
-  // The look-up locks the row, so that nobody prunes it before the update.
   private static final String WRITER =
       """
       INSERT INTO {table} AS mark (key, token)
-      SELECT wanted.key, CAST(? AS bigint) FROM (VALUES {keys}) AS wanted (key) WHERE CASE
-        WHEN {oneTicket} AND current_setting('transaction_isolation') = 'serializable'
+      SELECT wanted.key, CAST(? AS bigint) FROM (VALUES {keys}) AS wanted (key) WHERE {filter}
+      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
+      RETURNING token\
+      """;
+
+  // Each key takes its advisory lock and its row before the next key does, as in every library.
+  // At SERIALIZABLE, reading the table would make the sales of different keys conflict.
+  // The look-up locks the row, so that nobody prunes it before the update.
+  private static final String AWAIT_READERS =
+      """
+      CASE WHEN {oneTicket} AND current_setting('transaction_isolation') = 'serializable'
           THEN pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL
         WHEN (SELECT true FROM {table} AS known
           WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE) THEN true
-        ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END
-      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
-      RETURNING token\
+        ELSE pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL END\
       """;
 
   // Only one reader inserts, because the others would wait for it. At stricter isolation levels
@@ -54,11 +58,17 @@ record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicke
   private static final String READER_AGAIN =
       "SELECT COALESCE((SELECT token FROM {table} WHERE key = {key} FOR SHARE), 0)";
 
-  /** Raises a writer's marks, in the order of the keys. Returns the transaction's id. */
-  long raise(Connection connection, List<String> keys, long token) throws SQLException {
+  /**
+   * Raises a writer's marks, in the order of the keys. Returns the transaction's id.
+   *
+   * @param hasReaders false for slots, whose thousands of advisory locks would fill the lock table
+   */
+  long raise(Connection connection, List<String> keys, long token, boolean hasReaders)
+      throws SQLException {
     String values = String.join(", ", Collections.nCopies(keys.size(), "({key})"));
-    try (PreparedStatement statement =
-        connection.prepareStatement(sql(WRITER.replace("{keys}", values)))) {
+    String template =
+        WRITER.replace("{keys}", values).replace("{filter}", hasReaders ? AWAIT_READERS : "true");
+    try (PreparedStatement statement = connection.prepareStatement(sql(template))) {
       statement.setLong(1, token);
       for (int index = 0; index < keys.size(); index++) {
         statement.setString(index + 2, keys.get(index));

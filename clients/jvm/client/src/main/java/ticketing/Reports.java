@@ -107,7 +107,8 @@ final class Reports {
     Instant time = Instant.now();
     for (Subscription each : subscriptions) {
       Object context = origin.contexts().get(each.observer);
-      Observation observation = new Observation(event, time, origin.keys(), outcome, context);
+      Observation observation =
+          new Observation(event, time, origin.keys(), origin.weight(), outcome, context);
       each.thread.execute(() -> deliver(each.observer, observation));
     }
   }

@@ -1,8 +1,10 @@
 package ticketing;
 
 import java.time.Duration;
-import java.util.OptionalInt;
+import java.util.Collection;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.stream.IntStream;
 
 /**
  * A ticket for unit tests of code that receives one. It belongs to no broker and excludes nobody.
@@ -16,17 +18,35 @@ public final class StubTicket extends Ticket {
     this(LockRequest.of(key), token);
   }
 
-  /** Creates a ticket for any request. A permit gets slot 0. */
+  /** Creates a ticket for any request. A permit gets the lowest slots, as many as its weight. */
   public StubTicket(LockRequest request, long token) {
-    super(request, token, request.isPermit() ? OptionalInt.of(0) : OptionalInt.empty());
+    this(
+        request,
+        token,
+        IntStream.range(0, request.isPermit() ? request.weight : 0).boxed().toList());
   }
 
-  /** Creates the ticket of a permit with this slot. */
+  /** Creates the ticket of a permit without a weight, with this slot. */
   public StubTicket(LockRequest permit, long token, int slot) {
-    super(permit, token, OptionalInt.of(slot));
-    if (!permit.isPermit() || slot < 0 || slot >= permit.limit) {
-      throw new InvalidInputException("slot", slot, "from 0 to a permit's limit minus 1");
+    if (!permit.fits(List.of(slot))) {
+      throw new InvalidInputException(
+          "slot",
+          slot,
+          "from 0 to a permit's limit minus 1; with a weight, pass a list of all slots");
     }
+    this(permit, token, List.of(slot));
+  }
+
+  /** Creates the ticket of a permit with these slots, which must be as many as its weight. */
+  public StubTicket(LockRequest permit, long token, Collection<Integer> slots) {
+    List<Integer> rising = slots.stream().distinct().sorted().toList();
+    if (!permit.fits(rising)) {
+      throw new InvalidInputException(
+          "slots",
+          slots,
+          "as many distinct slots as a permit's weight, each from 0 to its limit minus 1");
+    }
+    super(permit, token, rising);
   }
 
   /** Ends the lease as a failed extension would. It does nothing after a release. */

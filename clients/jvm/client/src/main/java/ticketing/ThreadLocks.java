@@ -12,29 +12,19 @@ import org.jspecify.annotations.Nullable;
 final class ThreadLocks {
   private static final int RETIRED_MAX = 256;
 
-  record Name(Set<String> keys, int limit) {
+  record Name(Set<String> keys, int limit, int weight) {
     boolean isPermit() {
       return limit != 0 && limit != Wire.SHARED;
     }
 
     /** Returns whether a grant of this name also gives what the other asks for. */
     boolean covers(Name other) {
-      return equals(other) || limit == 0 && !other.isPermit() && keys.containsAll(other.keys);
+      return limit == other.limit && keys.equals(other.keys) && weight >= other.weight
+          || limit == 0 && !other.isPermit() && keys.containsAll(other.keys);
     }
 
     boolean excludes(Name other) {
       return !isPermit() && !other.isPermit() && !Collections.disjoint(keys, other.keys);
-    }
-
-    // These are written out for the same reason as those of Banner.Domain.
-    @Override
-    public boolean equals(@Nullable Object other) {
-      return other instanceof Name that && limit == that.limit && keys.equals(that.keys);
-    }
-
-    @Override
-    public int hashCode() {
-      return keys.hashCode() + limit;
     }
   }
 
@@ -104,8 +94,16 @@ final class ThreadLocks {
 
   /** Returns a hold that makes the thread wait for itself if it asks for this name. */
   @Nullable Hold obstacle(Name name) {
-    for (Hold hold : current().values()) {
-      if (hold.granted.excludes(name) && hold.ticket.isHeld()) {
+    int permits = name.weight;
+    for (Hold hold : Set.copyOf(current().values())) {
+      Name granted = hold.granted;
+      if (!hold.ticket.isHeld()) {
+        continue;
+      }
+      if (name.isPermit() && granted.limit == name.limit && granted.keys.equals(name.keys)) {
+        permits += granted.weight;
+      }
+      if (granted.excludes(name) || name.isPermit() && permits > name.limit) {
         return hold;
       }
     }

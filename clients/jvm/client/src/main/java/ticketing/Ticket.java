@@ -26,7 +26,7 @@ public class Ticket implements AutoCloseable {
 
   private final EventLoop loop;
   private final long token;
-  private final OptionalInt slot;
+  private final List<Integer> slots;
   private final @Nullable Interrupter interrupter;
 
   Ticket(EventLoop loop, Lease lease) {
@@ -34,15 +34,15 @@ public class Ticket implements AutoCloseable {
     this.lease = lease;
     request = lease.request;
     token = lease.token;
-    slot = lease.slot;
+    slots = lease.slots;
     interrupter = request.interruptOnLoss ? interruptOnLoss(loop, lease) : null;
   }
 
-  Ticket(LockRequest request, long token, OptionalInt slot) {
+  Ticket(LockRequest request, long token, List<Integer> slots) {
     LockRequest.checkToken(token);
     this.request = request;
     this.token = token;
-    this.slot = slot;
+    this.slots = slots;
     lease = null;
     loop = null;
     interrupter = null;
@@ -75,9 +75,17 @@ public class Ticket implements AutoCloseable {
     return request.keys;
   }
 
-  /** Returns a permit's slot, from 0 to the limit minus 1. */
+  /** Returns a permit's slot, from 0 to the limit minus 1. With a weight, it is the lowest one. */
   public OptionalInt slot() {
-    return slot;
+    return slots.isEmpty() ? OptionalInt.empty() : OptionalInt.of(slots.getFirst());
+  }
+
+  /**
+   * Returns the slots of all its permits in rising order, or an empty list for a lock. They need
+   * not be adjacent.
+   */
+  public List<Integer> slots() {
+    return slots;
   }
 
   /** Returns whether this is a reader's ticket. */
@@ -217,7 +225,7 @@ public class Ticket implements AutoCloseable {
    */
   public boolean abandon(Duration atMost) throws InterruptedException {
     int seconds = LockRequest.leaseSeconds(atMost);
-    if (request.limit != 0 || request.keys.size() > 1) {
+    if (request.limit != 0 || !slots.isEmpty() || request.keys.size() > 1) {
       throw new InvalidInputException("ticket", this, "an exclusive lock on one key");
     }
     boolean isStub = loop == null;

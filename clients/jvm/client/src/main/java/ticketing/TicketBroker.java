@@ -170,7 +170,7 @@ public final class TicketBroker implements AutoCloseable {
   public <E extends Exception> boolean once(LockRequest request, Duration hold, Job<E> job)
       throws InterruptedException, E {
     Objects.requireNonNull(job, "job");
-    Origin origin = new Origin(request.keys, loop.reports.contexts());
+    Origin origin = new Origin(request.keys, 1, loop.reports.contexts());
     Once once = new Once(engine, request, hold, origin, Time.now());
     if (Thread.interrupted()) {
       throw new InterruptedException();
@@ -274,7 +274,8 @@ public final class TicketBroker implements AutoCloseable {
   }
 
   /**
-   * Takes over a grant from another process, and extends it automatically.
+   * Takes over a grant from another process, and extends it automatically. The ticket has all slots
+   * of the grant.
    *
    * @throws TicketException of kind {@code LEASE_LOST} if the token no longer holds the key
    */
@@ -401,7 +402,7 @@ public final class TicketBroker implements AutoCloseable {
 
   private Call<Lease> acquire(LockRequest request, boolean explain) {
     request.checkBudget();
-    Origin origin = new Origin(request.keys, loop.reports.contexts());
+    Origin origin = new Origin(request.keys, request.weight, loop.reports.contexts());
     Acquire acquire = new Acquire(engine, request, origin, Time.now(), explain);
     for (Election election : loop.elections.running) {
       election.noteLockCall(request.keys, acquire.result);

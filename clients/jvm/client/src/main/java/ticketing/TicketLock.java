@@ -14,6 +14,9 @@ import java.util.concurrent.locks.ReadWriteLock;
  * taken. After a lost lease, re-entering and the last {@link #unlock} throw the kind {@code
  * LEASE_LOST}. If the thread ends without unlocking, the lock stays held while the application
  * keeps a reference to this view or to its ticket. After that the broker lets the lease expire.
+ *
+ * <p>The view of a permit re-enters a ticket of at least its weight. Otherwise it asks for its
+ * whole weight, beside the permits that the thread holds.
  */
 public final class TicketLock implements Lock {
   record Pair(Lock readLock, Lock writeLock) implements ReadWriteLock {}
@@ -27,7 +30,7 @@ public final class TicketLock implements Lock {
     this.broker = broker;
     this.locks = locks;
     this.request = request.withWait(Time.FOREVER);
-    name = new ThreadLocks.Name(Set.copyOf(request.keys), request.limit);
+    name = new ThreadLocks.Name(Set.copyOf(request.keys), request.limit, request.weight);
   }
 
   @Override

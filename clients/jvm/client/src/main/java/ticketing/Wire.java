@@ -17,6 +17,9 @@ final class Wire {
   static final long TOKEN_LIMIT = 1L << 62;
   static final long AT_ONCE = -1;
 
+  /** Added to the token of an inspection, this asks for weights. It needs a node with +c. */
+  static final long READS_WEIGHTS = 1L << 63;
+
   private static final Pattern ADDRESS =
       Pattern.compile("(?:\\[[0-9A-Fa-f:.]+(?:%[\\w.-]+)?]|[\\w.-]+):(\\d{1,5})");
 
@@ -44,6 +47,9 @@ final class Wire {
       options.add("w" + waitMs);
     }
     holds.forEach(token -> options.add("h" + token));
+    if (request.weight > 1) {
+      options.add("c" + request.weight);
+    }
     if (!request.note.isEmpty()) {
       options.add("n" + request.note);
     }

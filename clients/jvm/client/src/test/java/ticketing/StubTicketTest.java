@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.OptionalInt;
 import org.junit.jupiter.api.Test;
 
@@ -22,6 +23,19 @@ class StubTicketTest {
     ticket.lose();
     assertFalse(ticket.isHeld() || ticket.isLost() || ticket.whenLost().get());
     assertThrows(InvalidInputException.class, ticket::extend);
+  }
+
+  @Test
+  void aWeightedStubHasAsManySlotsAndMarksAsItsWeight() {
+    LockRequest three = LockRequest.permit("gpu", 12).withWeight(3);
+    assertEquals(List.of(0, 1, 2), new StubTicket(three, 7).slots());
+    StubTicket ticket = new StubTicket(three, 7, List.of(10, 2, 5));
+    assertEquals(OptionalInt.of(2), ticket.slot());
+    assertEquals(List.of("gpu 10", "gpu 2", "gpu 5"), Fencing.markKeys(ticket));
+    assertThrows(InvalidInputException.class, () -> new StubTicket(three, 7, 2));
+    for (List<Integer> wrong : List.of(List.of(1, 1, 2), List.of(-1, 1, 2), List.of(1, 2, 12))) {
+      assertThrows(InvalidInputException.class, () -> new StubTicket(three, 7, wrong));
+    }
   }
 
   @Test

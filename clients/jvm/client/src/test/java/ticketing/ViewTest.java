@@ -95,6 +95,34 @@ class ViewTest extends OnANode {
   }
 
   @Test
+  void aViewReentersATicketOfAtLeastItsWeightAndOtherwiseAsksForMore() throws Exception {
+    LockRequest one = LockRequest.permit("view/weighted", 6);
+    TicketLock two = broker.asLock(one.withWeight(2));
+    TicketLock three = broker.asLock(one.withWeight(3));
+    two.lock();
+    broker.asLock(one).lock();
+    assertEquals(List.of(0, 1), broker.asLock(one).ticket().slots());
+    three.lock();
+    assertEquals(List.of(2, 3, 4), three.ticket().slots());
+    assertThrows(IllegalMonitorStateException.class, broker.asLock(one.withWeight(4))::lock);
+    three.unlock();
+    two.unlock();
+    assertEquals(2, broker.inspect("view/weighted").inUse());
+    broker.asLock(one).unlock();
+    assertTrue(isFree("view/weighted"));
+  }
+
+  @Test
+  void anAdoptedPermitIsNeverExchangedForALock() throws Exception {
+    try (Ticket ticket = broker.lock(LockRequest.permit("view/adopted", 3).withWeight(2))) {
+      Ticket adopted = broker.adopt(ticket.key(), ticket.token());
+      assertEquals(List.of(0, 1), adopted.slots());
+      assertThrows(InvalidInputException.class, () -> adopted.abandon(Duration.ofSeconds(1)));
+      adopted.abandon();
+    }
+  }
+
+  @Test
   void anOutageIsNeverFalseOrEmpty() throws Exception {
     try (ServerSocket silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
         TicketBroker cut =

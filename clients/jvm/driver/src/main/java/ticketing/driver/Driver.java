@@ -225,6 +225,9 @@ public final class Driver {
         call.get("limit") != null
             ? LockRequest.permit(keys.get(0), call.getInt("limit"))
             : call.getBoolean("shared") ? LockRequest.reader(keys.get(0)) : LockRequest.allOf(keys);
+    if (call.get("weight") != null) {
+      request = request.withWeight(call.getInt("weight"));
+    }
     if (call.has("inside")) {
       request = request.inside(tickets.get(call.getInt("inside")));
     }
@@ -257,7 +260,9 @@ public final class Driver {
               "shared",
               ticket.isShared(),
               "slot",
-              slot(ticket.slot()));
+              slot(ticket.slot()),
+              "slots",
+              ticket.slots());
         });
   }
 
@@ -275,9 +280,19 @@ public final class Driver {
                     "shared",
                     each.shared(),
                     "slot",
-                    slot(each.slot())))
+                    slot(each.slot()),
+                    "weight",
+                    each.weight()))
             .toList();
-    return object("holders", holders, "waiting", state.waiting(), "blocked_by", state.blockedBy());
+    return object(
+        "holders",
+        holders,
+        "in_use",
+        state.inUse(),
+        "waiting",
+        state.waiting(),
+        "blocked_by",
+        state.blockedBy());
   }
 
   private static Map<String, Object> failure(int id, Throwable thrown) {

@@ -89,6 +89,9 @@ public final class OpenTelemetryObserver implements Observer {
             .setAttribute("ticketing.key", String.join(",", observation.keys()))
             .setAttribute(OUTCOME, observation.outcome())
             .startSpan();
+    if (observation.weight() > 1) {
+      span.setAttribute("ticketing.weight", observation.weight());
+    }
     if (!EXPECTED.contains(observation.outcome())) {
       span.setStatus(StatusCode.ERROR);
     }

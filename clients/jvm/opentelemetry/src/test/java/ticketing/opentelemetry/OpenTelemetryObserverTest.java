@@ -85,12 +85,16 @@ class OpenTelemetryObserverTest {
       broker.addObserver(new OpenTelemetryObserver(SDK.getOpenTelemetry()));
       assertThrows(
           TicketException.class,
-          () -> broker.lock(LockRequest.of("key").withWait(Duration.ofMillis(10))));
+          () ->
+              broker.lock(
+                  LockRequest.permit("key", 8).withWeight(3).withWait(Duration.ofMillis(10))));
       while (SDK.getMetrics().isEmpty()) {
         Thread.sleep(10);
       }
     }
     assertEquals(List.of("unavailable ERROR"), outcomes());
+    assertEquals(
+        3, SDK.getSpans().getFirst().getAttributes().get(AttributeKey.longKey("ticketing.weight")));
   }
 
   private static List<String> outcomes() {

@@ -53,6 +53,25 @@ class MySqlTest extends OnADatabase {
     other.execute("INSERT INTO Report VALUES (1, 0)");
   }
 
+  @Test
+  void aStaleSlotAmongHundredsRefusesTheWholeTicket() throws Exception {
+    other.execute("INSERT INTO ticketing_marks VALUES ('gpu 99', 3)");
+    LockRequest all = LockRequest.permit("gpu", 250).withWeight(250);
+    try (Connection db = pool.getConnection()) {
+      db.setAutoCommit(false);
+      assertEquals(
+          "gpu 99",
+          assertThrows(
+                  StaleTokenException.class,
+                  () -> Fencing.DEFAULT.advance(db, new StubTicket(all, 2)))
+              .key());
+      db.rollback();
+      Fencing.DEFAULT.advance(db, new StubTicket(all, 4));
+      db.commit();
+    }
+    assertEquals(250, count("ticketing_marks WHERE token = 4"));
+  }
+
   private FencedTransactions beginRequest(HikariDataSource source, Map<String, String> settings) {
     factory = Model.open(source, "none", settings);
     entities = factory.createEntityManager();

@@ -208,7 +208,8 @@ public final class Seller {
     private LockRequest request() {
       List<String> keys = options.getArray("keys").stream().map(String::valueOf).toList();
       if (options.has("limit")) {
-        return LockRequest.permit(keys.get(0), options.getInt("limit"));
+        return LockRequest.permit(keys.get(0), options.getInt("limit"))
+            .withWeight(options.getInt("weight", 1));
       }
       return options.getBoolean("shared")
           ? LockRequest.reader(keys.get(0))
