@@ -13,7 +13,7 @@
 
 import { InvalidInputError } from "../core/errors.js";
 import type { Ending } from "../core/sql.js";
-import { ConnectionErrors, type Emitter } from "./connection.js";
+import { Call, ConnectionErrors, type Emitter } from "./connection.js";
 
 /** The caller's side of a block. */
 export interface Holder {
@@ -33,25 +33,6 @@ export interface Watch {
   /** Returns what to throw for the work's error: that error, unless some writes may be stored. */
   explain(error: unknown): Promise<unknown>;
 }
-
-type Phase = "working" | "aborting" | "afterWork" | "finishing" | "detached";
-
-/**
- * The next phase after each event. An event that is not listed changes nothing, and `detach` ends any phase.
- * The usual order is working, afterWork, finishing, detached.
- */
-const TRANSITIONS: Record<Phase, { endWork?: Phase; endTransaction?: Phase }> = {
-  // The work is running. Its statements pass, but its COMMIT is refused.
-  working: { endWork: "afterWork", endTransaction: "aborting" },
-  // The guard is rolling back before `endWork`, and refuses late statements as described above.
-  aborting: { endWork: "finishing" },
-  // An ORM's hooks may still write. A COMMIT or ROLLBACK now comes from the driver, and the guard carries it out.
-  afterWork: { endTransaction: "finishing" },
-  // The guard is ending the transaction, and refuses the same statements.
-  finishing: {},
-  // The connection has its own methods back, and may have its next user.
-  detached: {},
-};
 
 const EXPECTED = "a function that neither commits nor rolls back";
 
@@ -77,12 +58,17 @@ export function outlivedBlock(): Error {
 export abstract class Guard implements Watch {
   /** Why the guard has failed the COMMIT. An ORM would wrap this error. */
   refusal: unknown;
+  /** The connection has its own methods back, and may have its next user. */
+  detached = false;
 
+  /** The work is running, and its COMMIT is refused. Afterwards an ORM's hooks may still write. */
+  protected working = true;
+  /** The guard has begun to end the transaction, and refuses late statements as described above. */
+  protected ending = false;
   protected readonly errors: ConnectionErrors;
   protected committed = false;
   /** These undo what the guard has done to the connection object. */
   protected readonly cleanUps: (() => unknown)[] = [];
-  #phase: Phase = "working";
   /** How the driver first asked to end the transaction, if it has asked. */
   #endRequested: Ending | undefined;
 
@@ -97,10 +83,6 @@ export abstract class Guard implements Watch {
     return this.errors.first !== undefined;
   }
 
-  get detached(): boolean {
-    return this.isIn("detached");
-  }
-
   abstract requireIntact(): Promise<void>;
   abstract explain(error: unknown): Promise<unknown>;
   /** Rolls back if the driver has not, and restores the connection. */
@@ -112,34 +94,26 @@ export abstract class Guard implements Watch {
     return endedByWork(this.committed ? "committed" : "rolled back");
   }
 
-  protected isIn(...phases: Phase[]): boolean {
-    return phases.includes(this.#phase);
-  }
-
-  protected transition(event: "endWork" | "endTransaction"): void {
-    this.#phase = TRANSITIONS[this.#phase][event] ?? this.#phase;
-  }
-
   /** Throws the reason why the connection broke. TypeORM would only say that it has released the connection. */
   requireConnected(): void {
     if (this.errors.first) throw this.errors.first;
   }
 
   refuseEarlyCommit(): void {
-    if (!this.isIn("working", "aborting")) return;
+    if (!this.working) return;
     const remedy = "that commit was refused; remove it, because the block commits when the work returns";
     throw new InvalidInputError("work", "(it tried to commit)", EXPECTED, remedy);
   }
 
   /** Lets the driver end the transaction. This waits for running statements, because Knex gives up on them after 5 s. */
   async endWork(): Promise<void> {
-    if (this.isIn("working", "aborting")) await this.awaitStatements();
-    this.transition("endWork");
+    if (this.working) await this.awaitStatements();
+    this.working = false;
   }
 
   /** Records that the driver means to end the transaction. During the work, such a call ends only a savepoint. */
   expectEnd(ending: Ending): void {
-    if (this.isIn("afterWork", "finishing")) this.#endRequested ??= ending;
+    if (!this.working && !this.detached) this.#endRequested ??= ending;
   }
 
   /** Throws if the ORM's commit sent no COMMIT. If the work leaves a savepoint open, TypeORM only releases that. */
@@ -155,16 +129,27 @@ export abstract class Guard implements Watch {
     else this.detach();
   }
 
-  protected replace(connection: object, name: string, method: (...parameters: unknown[]) => unknown): void {
+  /** Passes the calls of a method to `handle`, until the guard detaches. */
+  protected intercept(
+    connection: object,
+    name: string,
+    handle: (call: Call, parameters: unknown[], original: (...parameters: unknown[]) => unknown) => unknown,
+  ): void {
     const own = Object.getOwnPropertyDescriptor(connection, name);
-    Object.assign(connection, { [name]: method });
+    const original = Reflect.get(connection, name).bind(connection);
+    Reflect.set(connection, name, (...parameters: unknown[]) =>
+      this.detached
+        ? original(...parameters)
+        : handle(new Call(connection, parameters), parameters, original),
+    );
     this.cleanUps.push(() =>
       own ? Object.defineProperty(connection, name, own) : Reflect.deleteProperty(connection, name),
     );
   }
 
   protected detach(): void {
-    this.#phase = "detached";
+    this.detached = true;
+    this.working = false;
     for (const cleanUp of this.cleanUps.splice(0)) cleanUp();
     this.errors.stop();
   }

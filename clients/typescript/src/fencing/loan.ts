@@ -1,6 +1,6 @@
 /** What the work gets in place of a borrowed connection, which has another user after the block. */
 
-import { type Callback, deliver } from "./connection.js";
+import { Call } from "./connection.js";
 import { outlivedBlock } from "./guard.js";
 import { isMySql2 } from "./mysql2.js";
 
@@ -26,8 +26,10 @@ export class Loan {
         if (typeof member !== "function" || !SENDING.includes(name as string)) return bound(client, name);
         return (...parameters: unknown[]) => {
           const send = () => member.apply(client, parameters);
-          const { text, sql = text ?? parameters[0] } = Object(parameters[0]);
-          if (this.#ended) return late?.(String(sql), send) ?? refuse(client, parameters);
+          if (this.#ended) {
+            const call = new Call(client, parameters);
+            return late?.(call.sql, send) ?? call.refuse(outlivedBlock());
+          }
           const result = send();
           const prepares = name === "prepare" && result instanceof Promise;
           return prepares ? result.then((statement) => this.connection(statement)) : result;
@@ -60,12 +62,4 @@ function bound(owner: object, name: string | symbol): unknown {
   const member = Reflect.get(owner, name);
   if (typeof member !== "function" || name === "constructor") return member;
   return new Proxy(member, { apply: (_, __, parameters) => Reflect.apply(member, owner, parameters) });
-}
-
-function refuse(client: object, parameters: unknown[]): unknown {
-  const { submit, callback: own } = Object(parameters[0]);
-  const callback = [...parameters, own].find((one): one is Callback => typeof one === "function");
-  // The caller of a cursor or stream expects no promise.
-  if (submit || (!callback && "promise" in client)) throw outlivedBlock();
-  return deliver(Promise.reject(outlivedBlock()), callback);
 }

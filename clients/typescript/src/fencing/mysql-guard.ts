@@ -7,7 +7,7 @@
 
 import { InvalidInputError } from "../core/errors.js";
 import { type Ending, mysqlEndingOf } from "../core/sql.js";
-import { type Callback, deliver } from "./connection.js";
+import type { Call } from "./connection.js";
 import { endedByWork, Guard, type Holder, outlivedBlock } from "./guard.js";
 import { type CheckedOptions, codesOf, type Fenced, idleLimit } from "./marks.js";
 import { MySqlMarks } from "./mysql-marks.js";
@@ -41,12 +41,11 @@ export class MySqlGuard extends Guard {
   ) {
     super(connection, holder);
     this.#send = sender(connection);
-    for (const name of ["query", "execute", "prepare"] as const) {
-      const original = connection[name].bind(connection);
-      this.replace(connection, name, (...parameters) => {
+    for (const name of ["query", "execute", "prepare"]) {
+      this.intercept(connection, name, (call, parameters, original) => {
         // A prepared statement runs without passing here.
         this.#inDoubt ||= name === "prepare";
-        return this.isIn("detached") ? original(...parameters) : this.#intercept(original, parameters);
+        return this.#query(call, parameters, original);
       });
     }
   }
@@ -92,10 +91,11 @@ export class MySqlGuard extends Guard {
   }
 
   async finish(): Promise<void> {
-    // In these phases, an earlier attempt to end the transaction has not completed. Knex gives the connection back
-    // after 5 s anyway, and restoring autocommit could then commit its next user's writes.
-    if (this.isIn("aborting", "finishing")) this.#discardConnection();
-    else if (!this.isIn("detached")) await this.#end("rollback");
+    if (this.detached) return;
+    // An earlier attempt to end the transaction has not completed. Knex gives the connection back after 5 s anyway, and
+    // restoring autocommit could then commit its next user's writes.
+    if (this.ending) this.#discardConnection();
+    else await this.#restoreSession();
     this.detach();
   }
 
@@ -103,22 +103,19 @@ export class MySqlGuard extends Guard {
     return this.finish();
   }
 
-  #intercept(original: MySqlConnection["query"], parameters: unknown[]): unknown {
-    const sql = String(Object(parameters[0]).sql ?? parameters[0]);
-    const callback = parameters.find((one) => typeof one === "function") as Callback | undefined;
+  #query(call: Call, parameters: unknown[], original: MySqlConnection["query"]): unknown {
+    const { sql, callback } = call;
     const ending = mysqlEndingOf(sql);
-    if (ending && ending !== "implicit" && this.isIn("afterWork", "finishing")) {
+    if (ending && ending !== "implicit" && !this.working) {
       this.expectEnd(ending);
-      return deliver(this.#end(ending), callback);
+      return call.deliver(this.#end(ending));
     }
     try {
       if (ending !== "rollback") this.#requireOpen();
       if (ending === "commit") this.refuseEarlyCommit();
       if (ending === "implicit") throw implicitCommit();
     } catch (error) {
-      // The caller of a stream expects no promise.
-      if (!callback) throw error;
-      return deliver(Promise.reject(error), callback);
+      return call.refuse(error);
     }
     if (ending === "rollback") this.#endReason ??= endedByWork("rolled back");
     // A stream reports its errors elsewhere, and a procedure or BEGIN NOT ATOMIC can catch them or end the transaction.
@@ -146,21 +143,21 @@ export class MySqlGuard extends Guard {
   #requireOpen(): void {
     this.requireConnected();
     if (this.#endReason) throw this.#endReason;
-    if (this.isIn("aborting", "finishing")) throw outlivedBlock();
-    if (this.isIn("detached")) throw this.endedByWork();
+    if (this.detached) throw this.endedByWork();
+    if (this.ending) throw outlivedBlock();
   }
 
   /** A rollback never fails, because Drizzle would throw that error in place of the real one. */
   async #end(ending: Ending): Promise<object> {
     if (ending === "commit") await this.#commit().finally(() => this.#restoreSession());
-    else if (this.isIn("working", "afterWork")) await this.#restoreSession();
+    else if (!this.ending) await this.#restoreSession();
     return { affectedRows: 0 };
   }
 
   async #commit(): Promise<void> {
     try {
       this.#requireOpen();
-      this.transition("endTransaction");
+      this.ending = true;
       await this.#askServer();
       if (this.#endReason) throw this.#endReason;
       // The ORM's hooks have run since the block's last check.
@@ -175,7 +172,7 @@ export class MySqlGuard extends Guard {
 
   /** Rolls back unless committed, and only then restores the settings, because turning autocommit on commits. */
   async #restoreSession(): Promise<void> {
-    this.transition("endTransaction");
+    this.ending = true;
     try {
       this.requireConnected();
       if (!this.committed) await this.#send("ROLLBACK");

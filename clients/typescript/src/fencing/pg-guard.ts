@@ -1,7 +1,7 @@
 /** Keeps the invariants of guard.ts on a `pg` connection, by following the server's messages. */
 
 import { endingOf } from "../core/sql.js";
-import { type Callback, deliver } from "./connection.js";
+import type { Call } from "./connection.js";
 import { Guard, type Holder, outlivedBlock } from "./guard.js";
 import {
   cancelStatement,
@@ -35,7 +35,7 @@ export class PgGuard extends Guard {
     super(client, holder);
     this.#client = client;
     this.#send = client.query.bind(client);
-    this.replace(client, "query", this.#query);
+    this.intercept(client, "query", this.#query);
     for (const [event, listener] of this.#listeners) {
       client.connection.prependListener(event, listener);
       this.cleanUps.push(() => client.connection.off(event, listener));
@@ -60,7 +60,7 @@ export class PgGuard extends Guard {
   }
 
   async finish(): Promise<void> {
-    if (!this.isIn("detached") && this.#status !== "I")
+    if (!this.detached && this.#status !== "I")
       await (this.#rollback ? this.#hasten(this.#rollback) : this.#cancelThenSend("ROLLBACK"));
     this.detach();
   }
@@ -108,24 +108,20 @@ export class PgGuard extends Guard {
     },
   });
 
-  readonly #query = (...parameters: unknown[]): unknown => {
-    if (this.isIn("detached")) return this.#send(...parameters);
-    const { text = parameters[0], submit: isCursor, callback: ownCallback } = Object(parameters[0]);
-    const callback = [...parameters, ownCallback].find((one): one is Callback => typeof one === "function");
-    const ending = typeof text === "string" ? endingOf(text) : undefined;
-    if (ending && this.isIn("afterWork", "finishing")) {
+  readonly #query = (call: Call, parameters: unknown[]): unknown => {
+    const ending = endingOf(call.sql);
+    // After the work, a COMMIT or ROLLBACK comes from the driver, and the guard carries it out.
+    if (ending && !this.working) {
       this.expectEnd(ending);
-      return deliver(ending === "commit" ? this.#commit(text) : this.#rollBack(text), callback);
+      return call.deliver(ending === "commit" ? this.#commit(call.sql) : this.#rollBack(call.sql));
     }
     try {
-      if (!isCursor) this.requireConnected();
-      if (this.#ended && this.isIn("working") && ending !== "rollback") throw this.endedByWork();
-      if (this.isIn("aborting", "finishing") && this.holder.exclusive) throw outlivedBlock();
+      if (!call.streams) this.requireConnected();
+      if (this.#ended && this.working && !this.ending && ending !== "rollback") throw this.endedByWork();
+      if (this.ending && this.holder.exclusive) throw outlivedBlock();
       if (ending === "commit") this.refuseEarlyCommit();
     } catch (error) {
-      // The caller of a cursor or stream expects no promise.
-      if (isCursor) throw error;
-      return deliver(Promise.reject(error), callback);
+      return call.refuse(error);
     }
     this.#ended ||= ending === "rollback";
     return this.#send(...parameters);
@@ -143,7 +139,7 @@ export class PgGuard extends Guard {
     }
     try {
       this.requireConnected();
-      this.transition("endTransaction");
+      this.ending = true;
       await this.#send(sql);
       // The server answers the COMMIT of a failed transaction with the tag ROLLBACK, and no error.
       this.committed = this.#lastTag !== "ROLLBACK";
@@ -188,10 +184,10 @@ export class PgGuard extends Guard {
     if (!this.errors.first) discard(this.#client);
   }
 
-  /** Sends the guard's own statement, and returns whether it succeeded. A ROLLBACK first changes the phase. */
+  /** Sends the guard's own statement, and returns whether it succeeded. */
   async #trySend(sql: string): Promise<boolean> {
     const isRollback = endingOf(sql) === "rollback";
-    if (isRollback) this.transition("endTransaction");
+    this.ending ||= isRollback;
     const succeeded = this.#send(sql).then(
       () => true,
       () => false,
