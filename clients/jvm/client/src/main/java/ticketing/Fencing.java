@@ -300,10 +300,9 @@ public final class Fencing {
   private long advanceOnPostgres(Connection connection, Ticket ticket, boolean oneTicket)
       throws SQLException {
     PostgresMarks marks = new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, oneTicket);
-    List<String> keys = markKeys(ticket);
     return ticket.isShared()
-        ? marks.check(connection, keys.get(0), ticket.token())
-        : marks.raise(connection, keys, ticket.token(), ticket.slots().isEmpty());
+        ? marks.check(connection, ticket.key(), ticket.token())
+        : marks.raise(connection, markKeys(ticket), ticket.token(), ticket.slots().isEmpty());
   }
 
   /**
@@ -324,14 +323,13 @@ public final class Fencing {
     if (postgres.isKnownIntact()) {
       return;
     }
-    if (Dialect.of(connection) == Dialect.MYSQL) {
-      MySqlSession session = new MySqlSession(connection);
-      session.releaseSavepoint();
-      if (!lastCheck) {
-        session.setSavepoint();
-      }
-    } else if (postgres.hasEnded()) {
+    MySqlSession mysql = new MySqlSession(connection);
+    boolean onMySql = Dialect.of(connection) == Dialect.MYSQL;
+    if (onMySql ? mysql.hasEnded() : postgres.hasEnded()) {
       throw FencedTransaction.endedEarly(null);
+    }
+    if (onMySql && !lastCheck) {
+      mysql.setSavepoint();
     }
   }
 

@@ -30,12 +30,6 @@ record MySqlSession(Connection connection) {
     execute("SAVEPOINT ticketing_fenced");
   }
 
-  void releaseSavepoint() throws SQLException {
-    if (hasEnded()) {
-      throw FencedTransaction.endedEarly(null);
-    }
-  }
-
   /** A failure that reports a rollback or a lost connection explains a missing savepoint. */
   @Nullable SQLException endBehind(Throwable failure) throws SQLException {
     boolean explained =
@@ -43,7 +37,8 @@ record MySqlSession(Connection connection) {
     return !explained && hasEnded() ? FencedTransaction.endedEarly(failure) : null;
   }
 
-  private boolean hasEnded() throws SQLException {
+  /** Also releases the savepoint. */
+  boolean hasEnded() throws SQLException {
     return fails("RELEASE SAVEPOINT ticketing_fenced", NO_SUCH_SAVEPOINT);
   }
 

@@ -75,10 +75,8 @@ record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicke
       }
       try (ResultSet rows = statement.executeQuery()) {
         for (String key : keys) {
-          if (!rows.next()) { // A trigger or a rule has dropped the write.
-            throw new StaleTokenException(key, token, 0);
-          }
-          long mark = rows.getLong(1);
+          // A row is missing if a trigger or a rule has dropped the write.
+          long mark = rows.next() ? rows.getLong(1) : 0;
           if (mark != token) {
             throw new StaleTokenException(key, token, mark);
           }
