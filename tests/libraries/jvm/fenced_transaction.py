@@ -102,7 +102,8 @@ def compile_in(folder, *sources):
 
 def run_junit(folder, node, url, selection):
     junit = ("org.junit.platform.console.ConsoleLauncher", "execute", "--fail-if-no-tests")
-    variables = environment(TICKETING_CONFIG=str(node.config), JDBC_URL=url)
+    vectors = str(PROJECT / "tests/conformance/vectors/marks.json")
+    variables = environment(TICKETING_CONFIG=str(node.config), JDBC_URL=url, MARK_VECTORS=vectors)
     run(*java_for_tests(folder), *junit, "--select-package=fencing", selection, env=variables)
 
 

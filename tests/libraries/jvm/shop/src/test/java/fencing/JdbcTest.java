@@ -115,6 +115,11 @@ class JdbcTest extends OnADatabase {
   }
 
   @Test
+  void theSharedVectorsGiveTheSameMarks() throws Exception {
+    MarkVectors.check(pool, "postgresql");
+  }
+
+  @Test
   void aConnectionKeepsItsModeAndItsIdentity() throws Exception {
     try (Connection mine = DriverManager.getConnection(pool.getJdbcUrl())) {
       mine.setAutoCommit(false);

@@ -54,6 +54,11 @@ class MySqlTest extends OnADatabase {
   }
 
   @Test
+  void theSharedVectorsGiveTheSameMarks() throws Exception {
+    MarkVectors.check(pool, "mysql");
+  }
+
+  @Test
   void aStaleSlotAmongHundredsRefusesTheWholeTicket() throws Exception {
     other.execute("INSERT INTO ticketing_marks VALUES ('gpu 99', 3)");
     LockRequest all = LockRequest.permit("gpu", 250).withWeight(250);
