@@ -163,10 +163,13 @@ check(
 );
 
 check("a commit in a procedure is admitted, also by work that fails", ALL, 2, async (sell, { execute }) => {
-  await rival.query(`DROP PROCEDURE IF EXISTS finish; CREATE PROCEDURE finish() BEGIN COMMIT; ${SELL}; END`);
+  const body = `COMMIT; ${SELL}; END`;
+  // The tests' MariaDB has no system tables, so it cannot store a procedure. It can run one without a name.
+  const [[{ mariadb }]] = await rival.query("SELECT VERSION() LIKE '%MariaDB%' AS mariadb");
+  if (!mariadb) await rival.query(`DROP PROCEDURE IF EXISTS finish; CREATE PROCEDURE finish() BEGIN ${body}`);
   for (const ending of [() => {}, soldOut])
     await assert.rejects(
-      sell((tx) => execute(tx, "CALL finish()").then(ending)),
+      sell((tx) => execute(tx, mariadb ? `BEGIN NOT ATOMIC ${body}` : "CALL finish()").then(ending)),
       /earlier writes are stored/,
     );
 });
