@@ -30,7 +30,8 @@ final class ConfigFile implements Supplier<Access.Settings> {
   private static final Set<String> KEYS = Set.of("addrs", "token", "token_file", "tls");
 
   /**
-   * The parser recurses for each level without a limit. A real file has a few dozen of these marks.
+   * The parser recurses for each level without a limit, and a long dotted key keeps it busy for
+   * many seconds before its stack overflows. A real file has a few dozen of these marks.
    */
   private static final int NESTING_MARKS_MAX = 1000;
 
