@@ -12,7 +12,6 @@ import { now } from "./runtime/clock.js";
 import { nextTick } from "./runtime/host.js";
 import type { Reporter } from "./runtime/telemetry.js";
 import { abortable, checkingController } from "./runtime/waiting.js";
-import { noteWeighted } from "./runtime/weighted.js";
 
 export interface ReleaseOptions {
   /** With false, the call returns without waiting for the leader's reply. Default: the lock's `confirmRelease`. */
@@ -119,7 +118,6 @@ export class Ticket {
     this.#extendUntil = this.#grantedAt + terms.autoExtendMs;
     client.cluster.domainObservers.add(this.#domainChanged);
     client.tickets.add(this);
-    if (slots.length > 1 && domain !== undefined) noteWeighted(this);
     this.#ring();
   }
 

@@ -8,6 +8,7 @@ import { extensionAttemptMs, grantEnd } from "../src/core/lease.js";
 import { refusal } from "../src/core/refusal.js";
 import { RequestTable } from "../src/core/table.js";
 import { lockDemand, semaphoreDemand, tryDemand } from "../src/demand.js";
+import { explainTimeout, HolderLookups } from "../src/explanation.js";
 
 test("a grant ends by the earlier of its two bounds", () => {
   assert.equal(grantEnd(0, 5000, 1000, 9000), 9980);
@@ -121,4 +122,11 @@ test("arguments that only JavaScript lets through are refused by name", () => {
   for (const demand of [lockDemand, tryDemand])
     assert.throws(() => demand("k", { weight: 1 } as never), { field: "weight" });
   assert.throws(() => tryDemand("k", { waitMs: 5 }), { field: "option" });
+});
+
+test("a timeout says why free permits were not enough", async () => {
+  const state = { key: "gpu", holders: [{ name: "train", slot: 0 }], holderCount: 1, inUse: 3 };
+  const lookups = new HolderLookups(async () => state as never);
+  const error = await explainTimeout(lookups, semaphoreDemand("gpu", { limit: 4, weight: 2 }), [], 0);
+  assert.match(error.message, /held by "train", with 3 of 4 permits in use, and the call needs 2/);
 });

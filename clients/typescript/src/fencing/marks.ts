@@ -4,7 +4,6 @@ import { checkDuration, checkKeys, checkOptions, checkSlots, checkToken, invalid
 import { InvalidInputError, quote } from "../core/errors.js";
 import { jsonFields, ownJson } from "../core/json.js";
 import { DEFAULT_MS } from "../demand.js";
-import { isWeighted } from "../runtime/weighted.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
 const IDLE_SETTING = "'idle_in_transaction_session_timeout'";
@@ -45,7 +44,7 @@ export interface Fenced {
   readonly keys: readonly string[];
   readonly token: bigint;
   readonly slot?: number | undefined;
-  /** Each slot has its own mark, so a copy of a weighted ticket must have all of them. Default: `slot` alone. */
+  /** Each slot has its own mark, so a copy of a weighted ticket must carry them. Without them, only `slot` is fenced. */
   readonly slots?: readonly number[] | undefined;
   readonly shared?: boolean | undefined;
   /** The default idle limit. Default: 30,000. */
@@ -266,15 +265,8 @@ async function lockMark(read: Read, table: string, key: string, columns: string)
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
 export function markKeys(ticket: Fenced): string[] {
-  const keys = checkKeys(ticket.keys);
   const slots = checkSlots(ticket);
-  if (slots.length < 2 && isWeighted({ keys, token: ticket.token }))
-    throw invalid(
-      "slots",
-      ticket.slots,
-      "all slots of this weighted grant, so pass the ticket or copy its slots",
-    );
-  return keys
+  return checkKeys(ticket.keys)
     .flatMap((key) => (slots.length > 0 ? slots.map((slot) => `${key} ${slot}`) : key))
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
 }

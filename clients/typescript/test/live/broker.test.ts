@@ -6,7 +6,6 @@ import { getEventListeners, once } from "node:events";
 import { after, before, test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import {
-  advanceMarks,
   type BrokerEvent,
   type DetailedEvent,
   LeaseLostError,
@@ -54,18 +53,6 @@ test("a block returns its result or its own error, and releases either way", asy
   }
   assert.equal(await broker.withSemaphore("block", { limit: 2, waitMs: 0 }, (ticket) => ticket.slot), 0);
   assert.equal(await holders("block"), 0);
-});
-
-test("a weighted ticket keeps all its slots, and a copy without them cannot fence", async () => {
-  await using ticket = await broker.semaphore("weighted", { limit: 4, weight: 3 });
-  const { keys, token, slot, slots } = ticket;
-  assert.deepEqual([slot, slots], [0, [0, 1, 2]]);
-  await assert.rejects(advanceMarks(assert.fail, { keys, token, slot }), { field: "slots" });
-  await assert.rejects(
-    broker.semaphore("weighted", { limit: 4, weight: 2, waitMs: 0 }),
-    (error: LockTimeoutError) =>
-      !error.state || /3 of 4 permits in use, and the call needs 2/.test(error.message),
-  );
 });
 
 test("work that ends after a loss gets an error, even if only the release reveals it", async () => {
