@@ -234,6 +234,26 @@ def test_the_plain_sql_of_a_writer_waits_for_a_reader_without_a_row(postgresql_u
             run_sql(writer, SQL["writer", "postgresql"], {"key": "new", "token": 7})
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["writer", "reader"])
+@pytest.mark.parametrize("database", ["postgresql", "mysql"])
+def test_the_plain_sql_keeps_a_stricter_idle_limit(database, role, request):
+    change, read = {
+        "postgresql": (
+            "SET idle_in_transaction_session_timeout = '{}s'",
+            "SELECT extract(epoch FROM current_setting('idle_in_transaction_session_timeout')::interval)",
+        ),
+        "mysql": ("SET SESSION wait_timeout = {}", "SELECT @@wait_timeout"),
+    }[database]
+    with new_engine(request.getfixturevalue(f"{database}_url")).connect() as db:
+        create_marks(db)
+        for own_s, expected_s in [(777, 5), (4, 4)] + [(0, 5)] * (database == "postgresql"):
+            db.exec_driver_sql(change.format(own_s))
+            run_sql(db, SQL[role, database], {"key": "key", "token": 5})
+            assert db.exec_driver_sql(read).scalar() == expected_s
+            db.commit()
+
+
 def test_the_advice_for_mysql_restores_the_idle_limit(mysql_url):
     (restore,) = re.findall(r"`(SET SESSION .*?)`", section("docs/reference/fencing-sql.md"))
     with new_engine(mysql_url).connect() as db:
