@@ -267,11 +267,11 @@ class Seller:
     # --- A sale
 
     async def sell(
-        self, keys, limit=None, shared=False, lease_ms=250_000, idle_ms=None, hook=None, **options
+        self, keys, limit=None, weight=1, shared=False, lease_ms=250_000, idle_ms=None, hook=None, **options
     ):
         times = {"lease": lease_ms // 1000, "wait": 60}
         if limit:
-            lock = self.broker.semaphore(keys[0], limit, **times)
+            lock = self.broker.semaphore(keys[0], limit, weight=weight, **times)
         else:
             lock = (
                 self.broker.lock_all(keys, **times)

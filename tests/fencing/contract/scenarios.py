@@ -63,6 +63,17 @@ def sale(shop, options, marked):
     shop.check(sold=True, marks=dict.fromkeys(marked, shop.token))
 
 
+def largest_weight(shop):
+    """PostgreSQL's default settings leave room for fewer than two such grants with an advisory lock on each slot."""
+    shop.begin(keys=["hall"], limit=10_000, weight=10_000)
+    if shop.driver.database in POSTGRESQL:
+        assert shop.db.run(
+            "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid <> pg_backend_pid()"
+        ) == [(0,)]
+    shop.seller.tell("return")
+    shop.check(sold=True, marks={f"hall {slot}": shop.token for slot in range(10_000)})
+
+
 def savepoint(shop):
     shop.begin()
     assert shop.step("sql", sql="SAVEPOINT optional")
@@ -636,6 +647,8 @@ SCENARIOS = [
     Scenario("a sale", sale, {}, [KEY]),
     Scenario("a key set", sale, {"keys": ODD_KEYS}, ODD_KEYS),
     Scenario("a permit", sale, {"keys": ["hall"], "limit": 2}, ["hall 0"]),
+    Scenario("a weight", sale, {"keys": ["hall"], "limit": 4, "weight": 3}, ["hall 0", "hall 1", "hall 2"]),
+    Scenario("the largest weight", largest_weight, once=True),
     Scenario("a reader", sale, {"keys": ["".join(ODD_KEYS)], "shared": True}, []),
     Scenario("a savepoint", savepoint),
     Scenario("round trips", round_trips, on=SERVERS),

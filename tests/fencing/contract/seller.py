@@ -14,7 +14,7 @@ Between sales, it answers `ok`, with an `error` if the command raised one:
 - `outer_begin {sql}` runs a statement in a transaction of the program's own. Sales get that connection until
   `outer_commit`. Without a pool, this command also comes while a sale waits for its lock.
 
-`sell {keys, limit?, shared?, lease_ms?, idle_ms?, hook?}` starts the block. The lease is 250 s unless it is given.
+`sell {keys, limit?, weight?, shared?, lease_ms?, idle_ms?, hook?}` starts the block. The default lease is 250 s.
 Without `idle_ms` the block gets no option, and 0 chooses no idle limit. The body reports `working {token}`, and the end
 of the call is `ended {error?, status?}`. The error's text includes its types, notes and causes.
 The hooks `fail_before_commit` and `fail_after_commit` raise "hook failed", and `spoil_before_commit` ignores the error
