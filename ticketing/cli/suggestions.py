@@ -81,6 +81,7 @@ _OPTIONS = {
     **dict.fromkeys(("--ttl", "--expire", "--expires", "--expiry"), ("--lease",)),
     **dict.fromkeys(("--nonblock", "--no-wait", "--nowait", "--try", "-n"), ("--wait 0",)),
     **dict.fromkeys(("--permits", "--semaphore", "--concurrency", "--max", "--count"), ("--limit", "--rows")),
+    **dict.fromkeys(("--slots", "--units", "--amount"), ("--weight",)),
     **dict.fromkeys(("--read", "--reader", "-s"), ("--shared",)),
     **dict.fromkeys(("--message", "--comment", "-m", "--note", "--reason"), ("--note", "--reason")),
     **dict.fromkeys(_ADDRESS_OPTIONS, ("--addr",)),

@@ -18,6 +18,7 @@ import tomli_w
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, full_pipe, on_terminal
 from tests.support.cluster import wait_status
+from tests.support.runbook import code_blocks
 from tests.support.threaded_server import ThreadedServer
 from tests.support.waiting import until_async, until_sync
 from ticketing.cli.locking import late_skip
@@ -344,6 +345,25 @@ def test_two_jobs_share_a_key_and_a_third_waits(ticketing, first, second, refuse
 )
 def test_flags_that_do_not_fit_together_are_refused(run_cli, words):
     assert run_cli("run", *words.split(), "--", "true")[0] == 2
+
+
+def test_a_weight_takes_all_its_permits_or_none(ticketing, tmp_path):
+    (sample,), (output,) = (code_blocks("docs/concepts/locks.md", "Weights", kind) for kind in ("sh", "text"))
+    assert shell(sample, ticketing.environment) == (0, output, "")
+
+    pool = ("gpu", "--limit", "8", "--wait", "0")
+    first = ticketing.ok("acquire", *pool, "--weight", "2", "--slots-file", str(tmp_path / "slots"))
+    assert (tmp_path / "slots").read_text() == "0,1\n"
+    second = json.loads(ticketing.ok("acquire", *pool, "--weight", "3", "--json"))
+    assert (second["slot"], second["slots"], second["weight"]) == (2, [2, 3, 4], 3)
+    for wait in ("0", "0.2"):
+        code, _, error = ticketing.run("run", *pool, "--wait", wait, "--weight", "4", "--", "true")
+        assert code == 3
+        assert re.search(r"4 permits of gpu \(limit 8\) were not available.*5 of 8 permits are in use", error)
+    ticketing.ok("release", "gpu", first)
+    job = ("sh", "-c", "echo $TICKETING_SLOT $TICKETING_SLOTS")
+    assert ticketing.ok("run", *pool, "--weight", "4", "--", *job) == "0 0,1,5,6"
+    assert ticketing.ok("run", *pool, "--", *job) == "0 0"
 
 
 def test_extend_restarts_the_lease_of_the_holder_only(ticketing):

@@ -78,6 +78,14 @@ def finish(process):
     return process.returncode, out, err
 
 
+def test_a_pipeline_learns_which_environment_it_got(standalone, start):
+    (script,) = blocks("Share several environments")
+    (output,) = examples("scripts.md", "Share several environments", "text")
+    assert finish(start(script)) == (0, output, "")
+    Ticketing(standalone.config).ok("acquire", "environments", "--limit", "3")
+    assert finish(start(script)) == (0, output.replace("test-0", "test-1"), "")
+
+
 async def test_two_pipelines_take_turns_through_a_leader_kill(make_cluster, work):
     cluster = make_cluster(3)
     cluster.start()

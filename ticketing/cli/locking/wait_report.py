@@ -42,9 +42,10 @@ class QueuePosition:
 class WaitReport:
     """The progress lines of one request. Cancel its coroutines when the wait ends."""
 
-    def __init__(self, broker: TicketBroker, keys: Sequence[str]) -> None:
+    def __init__(self, broker: TicketBroker, keys: Sequence[str], weight: int = 1) -> None:
         self._broker = broker
         self._keys = keys
+        self._weight = weight
         self._position = QueuePosition()
         self._cause = _NO_LEADER
 
@@ -59,7 +60,9 @@ class WaitReport:
                 self._cause = _NO_LEADER
                 continue
             self._position.update(state)
-            self._cause = describe_state(state) or "the leader has not granted the lock yet"
+            self._cause = (
+                describe_state(state, weight=self._weight) or "the leader has not granted the lock yet"
+            )
             if state.waiting:
                 self._cause += (
                     f"; this request is about number {min(self._position.number, state.waiting)} in the queue"
