@@ -107,6 +107,39 @@ async def test_revoking_one_permit_leaves_the_others(cluster, broker, locks, mon
     assert [await permit.release() for permit in (*permits, successor)] == [True, False, True, False]
 
 
+async def test_a_weight_shows_with_its_slots_and_explains_a_wait(cluster, broker, locks, tmp_path, capfd):
+    held = [await broker.semaphore("gpu", 8, weight=weight).acquire() for weight in (3, 1)]
+    waiting = asyncio.create_task(broker.semaphore("gpu", 8, weight=6, note="training").acquire())
+    async with run_dashboard(cluster, admin=True, size=(80, 24)) as top:
+        await top.until_shown("1 waiting")
+        await top.until_shown("4 of 8 permits")
+        assert "slots 0-2, 4/8 used" in locks("list gpu")
+        summary, header, first, second, _, _, queued = locks("show gpu").splitlines()
+        assert "4 of 8 permits in use" in summary
+        assert [row.split()[:2] for row in (header, first, second)] == [
+            ["SLOT", "WEIGHT"],
+            ["0-2", "3"],
+            ["3", "1"],
+        ]
+        assert "weight 6" in queued
+
+        await top.press("enter")
+        await top.until(
+            lambda: top.shows("4 of 8 in use") and top.shows("(weight 3)") and top.shows("(weight 6)")
+        )
+        await top.press("X")
+        assert top.shows("Revoke slots 0-2 of this semaphore?")
+        await top.press("r", "enter")
+        large = await waiting
+    assert large.slots == (0, 1, 2, 4, 5, 6)
+    capfd.readouterr()
+    await asyncio.to_thread(main, ["locks", "show", "gpu", "--config", shutil.copy(cluster.config, tmp_path)])
+    summary, _, *rows, _ = capfd.readouterr().out.splitlines()
+    assert "7 of 8 permits in use" in summary
+    assert [row.split()[:2] for row in rows] == [["3", "1"], ["0", "6"]]
+    assert [await ticket.release() for ticket in (*held, large)] == [False, True, True]
+
+
 async def test_readers_are_listed_and_revoked_one_by_one(cluster, broker, locks):
     async def read():
         return await broker.lock("report", shared=True).acquire()

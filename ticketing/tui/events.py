@@ -89,7 +89,7 @@ class KeyHistory:
             self.events.append(Event(wall_ms, "free"))
         for slot, lock in grants.items():
             before = (self._last or {}).get(slot, Lock())
-            subject = "" if slot is None else f"{'reader' if lock.shared else 'slot'} {slot} "
+            subject = "" if slot is None else f"reader {slot} " if lock.shared else f"{lock.slots_name} "
             if lock.token != before.token:
                 self.events.append(
                     Event(wall_ms, f"{subject}held by {holder_name(lock)}, token {lock.token}")

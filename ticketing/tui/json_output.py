@@ -81,6 +81,7 @@ def _lock(lock: Lock, wall_ms: float | None) -> dict[str, Any]:
     return {
         **_pick(lock, "key", "token", "owner", "remote", "lease_left_ms", "waiting", "longest_wait_ms"),
         **_pick(lock, "keys", "slot", "limit", "own_limit", "in_use", "shared", "token_name"),
+        **_pick(lock, "weight", "slot_ranges", "holders"),
         "name": lock.name or None,
         "lease_ms": lock.lease_s and lock.lease_s * 1_000,
         "held_ms": _rounded(held_ms(lock, wall_ms)),

@@ -104,7 +104,7 @@ class LockList:
     @property
     def grants(self) -> int:
         """The number of grants that the rows stand for."""
-        return sum(lock.in_use or 1 for lock in self.rows() if lock.token)
+        return sum(lock.grant_count for lock in self.rows() if lock.token)
 
 
 @dataclass(frozen=True, slots=True)

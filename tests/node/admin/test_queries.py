@@ -252,6 +252,26 @@ def test_a_standalone_node_serves_only_once_its_domain_is_recorded() -> None:
     assert cluster.machines[0].up.status().leader_serves is True
 
 
+def test_weights_count_as_permits():
+    cluster = formed()
+    client, node = cluster.connect(cluster.leader), cluster.leader.up
+    for number, weight in enumerate((3, 1, 6)):
+        client.send(
+            frames.encode_w(99, 60, OWNER + number, (b"gpu",), 8, 0, 0, frames.Options(weight=weight))
+        )
+        cluster.world.run(20 * MS)
+    detail = node.reports.key(b"gpu", None, 10)
+    fields = ("slot", "slot_ranges", "weight", "holders", "in_use")
+    assert [[permit[field] for field in fields] for permit in detail["permits"]] == [
+        [0, "0-2", 3, 2, 4],
+        [3, None, 1, 2, 4],
+    ]
+    assert [waiter["weight"] for waiter in detail["waiters"]] == [6]
+    assert [share["permits"] for share in detail["permits_by_token"]] == [4]
+    locks = node.status().locks
+    assert (locks.held, locks.key_sets, locks.permits) == (2, 0, 4)
+
+
 def test_sets_and_permits_are_listed_shown_and_revoked():
     cluster = formed()
     client, node = cluster.connect(cluster.leader), cluster.leader.up

@@ -35,6 +35,7 @@ from ticketing.raft.core import Raft
 from ticketing.raft.types import Member
 from ticketing.reports import models
 from ticketing.reports.audit import attribution
+from ticketing.reports.slots import ranges_of
 from ticketing.units import MS, SECOND
 
 WAITERS_PER_SLICE = 200
@@ -128,11 +129,12 @@ class Queries:
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
-        slot = in_use = limit = own_limit = waiting = longest_wait_ms = None
+        slot = in_use = holders = limit = own_limit = waiting = longest_wait_ms = None
         if held is not None and held.limit:  # A permit or a reader is shown under its semaphore's key.
             key = held.keys[0]
             semaphore = require_member(self._local).state.table.held.semaphores[key]
-            slot, in_use, limit = held.slot, len(semaphore.permits), semaphore.limit
+            slot, in_use, limit = held.slot, semaphore.limits.used, semaphore.limit
+            holders = len(semaphore.permits)
             own_limit = None if held.limit == limit else held.limit
         if leader is not None:
             waiting = leader.lock_manager.waiting_for(key)
@@ -163,6 +165,9 @@ class Queries:
             shared=limit == SHARED,
             own_limit=own_limit,
             in_use=in_use,
+            weight=held.weight if 0 < held.limit < SHARED else None,
+            slot_ranges=ranges_of(held.mask) if held.mask else None,
+            holders=holders,
         )
 
     def members(self) -> dict[str, Any]:
@@ -246,6 +251,7 @@ def _waiter(waiter: WaiterView, now_ns: int) -> models.Waiter:
         keys=_set_keys(waiter.keys),
         shared=waiter.limit == SHARED,
         limit=waiter.limit if 0 < waiter.limit < SHARED else None,
+        weight=waiter.weight if 0 < waiter.limit < SHARED else None,
         renews=waiter.due_ns - waiter.since_ns >= WAIT_MAX * SECOND,
     )
 
@@ -253,7 +259,9 @@ def _waiter(waiter: WaiterView, now_ns: int) -> models.Waiter:
 def _shares(semaphore: Semaphore | None) -> tuple[models.PermitShare, ...]:
     if semaphore is None or semaphore.limit == SHARED:
         return ()
-    counts = Counter([permit.token_name for permit in semaphore.permits.values()])
+    counts = Counter[str]()
+    for permit in semaphore.permits.values():
+        counts[permit.token_name] += permit.weight
     ranked = sorted(counts.items(), key=lambda item: (-item[1], item[0]))
     return tuple(models.PermitShare(name or None, permits) for name, permits in ranked)
 

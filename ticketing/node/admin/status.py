@@ -166,7 +166,7 @@ class StatusReporter:
             next_token=str(table.next_token),
             key_sets=held.groups - held.permits - held.readers,
             semaphores=len(held.semaphores) - held.shared_keys,
-            permits=held.permits,
+            permits=held.permits_in_use,
             readers=held.readers,
         )
         if self._leadership.leader is None:

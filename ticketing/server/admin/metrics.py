@@ -89,7 +89,7 @@ METRICS = {
     "hold_seconds": MetricSpec("Time from a grant until its end is proposed", "histogram"),
     "locks_held": MetricSpec("Held locks; a key set, a permit or a reader counts as one"),
     "key_sets_held": MetricSpec("Held key sets"),
-    "permits_held": MetricSpec("Held semaphore permits"),
+    "permits_held": MetricSpec("Held semaphore permits; a weighted grant counts all of its own"),
     "readers_held": MetricSpec("Readers that hold a shared lock"),
     "semaphores_in_use": MetricSpec("Semaphores with at least one held permit"),
     "waiting": MetricSpec("Queued requests (leader only)"),

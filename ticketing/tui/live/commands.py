@@ -25,7 +25,7 @@ class Command(NamedTuple):
 def revoke(lock: Lock, glyphs: Glyphs) -> Command:
     """Revoke exactly this grant. A later holder of the key is not affected."""
     if lock.limit:
-        what = f"slot {lock.slot} of this semaphore"
+        what = f"{lock.slots_name} of this semaphore"
     elif lock.shared:
         what = "this reader's lock"
     else:

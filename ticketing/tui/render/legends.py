@@ -53,7 +53,7 @@ KEY: Legend = {
         "gave up": "Calls that timed out or were cancelled",
         "full": "The share of time with no free permit",
     },
-    "Permits and readers": {"SLOT": "The number of the permit or reader", **_GRANT},
+    "Permits and readers": {"SLOT": "The numbers of the permits, or of the reader", **_GRANT},
 }
 
 HOT: Legend = {

@@ -319,10 +319,11 @@ def permit_row(
 ) -> Line:
     """Return the row for one permit of a semaphore, or one reader. `names` and `notes` are those of all rows."""
     columns = with_notes(PERMIT_COLUMNS, notes)
-    own_limit = f" (limit {permit.own_limit})" if permit.own_limit else ""
+    kind = f" (weight {permit.weight})" if permit.slot_ranges else ""
+    kind += f" (limit {permit.own_limit})" if permit.own_limit else ""
     cells = [
-        Cell(count(permit.slot), Tone.NAME),
-        _client_cell("HOLDER", holder_name(permit), own_limit, names, columns, width, glyphs),
+        Cell(glyphs.safe(permit.slot_ranges or count(permit.slot)), Tone.NAME),
+        _client_cell("HOLDER", holder_name(permit), kind, names, columns, width, glyphs),
         Cell(glyphs.safe(permit.token), Tone.DIM),
         Cell(duration(held_ms(permit, wall_ms))),
         Cell(duration(permit.lease_left_ms)),
@@ -363,7 +364,7 @@ def _kind(waiter: Waiter) -> str:
     if waiter.shared:
         return " (reader)"
     if waiter.limit:
-        return f" (limit {waiter.limit})"
+        return f" ({waiter.permits_name})"
     return f" (set of {len(waiter.keys)})" if waiter.keys else ""
 
 

@@ -152,7 +152,9 @@ async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
             "slot": holder.slot,
             "limit": holder.limit,
             "shared": holder.shared,
-            "in_use": state.holder_count if holder.limit or holder.shared else None,
+            "in_use": state.in_use if holder.limit or holder.shared else None,
+            "holders": state.holder_count if holder.limit or holder.shared else None,
+            "weight": holder.weight if holder.limit else None,
         }
         for holder in state.holders
     ]
@@ -172,11 +174,13 @@ async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
 
 
 def _permit_table(permits: Sequence[Lock]) -> Lines:
+    weighted = any((permit.weight or 1) > 1 for permit in permits)
     yield from used_columns(
-        ("SLOT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
+        ("SLOT", "WEIGHT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
         [
             (
-                "" if permit.shared else cell(permit.slot),
+                "" if permit.shared else permit.slot_ranges or cell(permit.slot),
+                cell(permit.weight) if weighted else "",
                 text(permit.token),
                 holder_of(permit),
                 seconds(held_ms(permit)),
@@ -258,7 +262,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
 
 
 def _kind(waiter: Waiter) -> str:
-    return "reader" if waiter.shared else f"limit {waiter.limit}" if waiter.limit else ""
+    return "reader" if waiter.shared else waiter.permits_name if waiter.limit else ""
 
 
 def _page(key: str, detail: LockDetail, *, lists_waiters: bool) -> Page:
@@ -293,9 +297,11 @@ def _page(key: str, detail: LockDetail, *, lists_waiters: bool) -> Page:
 
 
 def _permit_block(permits: Sequence[Lock]) -> Table:
+    weighted = any((permit.weight or 1) > 1 for permit in permits)
     return Table(
         (
-            Column("SLOT", right=True),
+            Column("SLOT", right=True, cut_to=8),
+            Column("WEIGHT", right=True),
             Column("TOKEN"),
             Column("HOLDER", cut_to=16),
             Column("HELD", 2, right=True),
@@ -305,7 +311,8 @@ def _permit_block(permits: Sequence[Lock]) -> Table:
         ),
         [
             (
-                "" if permit.shared else cell(permit.slot),
+                "" if permit.shared else permit.slot_ranges or cell(permit.slot),
+                cell(permit.weight) if weighted else "",
                 text(permit.token),
                 holder_of(permit),
                 duration(held_ms(permit)),
@@ -328,7 +335,8 @@ def _queue_block(waiters: Sequence[Waiter]) -> Table:
             Column("TIMEOUT IN", right=True),
             Column("LEASE", WIDE, right=True),
             Column("KEY SET", 2, cut_to=12),
-            Column("TYPE", 3),
+            # A weight explains why a request waits beside free permits.
+            Column("TYPE", 0 if any((waiter.weight or 1) > 1 for waiter in waiters) else 3),
             Column("NOTE", 1, cut_to=NOTE_WIDTH, wraps=True),
         ),
         [

@@ -23,6 +23,7 @@ from ticketing.reports.models import (
     Lock,
     LockDetail,
     QueueEntry,
+    Waiter,
 )
 
 TRUNCATED = "the list is truncated; raise --limit to see more"
@@ -108,7 +109,7 @@ def waiter_block(entries: Sequence[QueueEntry]) -> Table:
                 display_key(entry.lock.key),
                 f"{entry.position} of {count(entry.lock.waiting)}",
                 duration(entry.waiter.waited_ms),
-                _held_by(entry.lock),
+                _held_by(entry.lock) + _needs(entry.waiter),
                 with_token_name(text(entry.waiter.name), entry.waiter.token_name),
                 printable(entry.waiter.note or ""),
             )
@@ -125,7 +126,7 @@ def waiter_sentence(entry: QueueEntry) -> str:
     )
     return (
         f"{client} has waited {seconds(waiter.waited_ms)} for {display_key(lock.key)},"
-        f" at position {entry.position} of {lock.waiting}; held by: {_held_by(lock)}"
+        f" at position {entry.position} of {lock.waiting}; held by: {_held_by(lock)}{_needs(waiter)}"
     )
 
 
@@ -137,6 +138,11 @@ def _held_by(lock: Lock) -> str:
     if lock.token:
         return holder_of(lock) + _noted(lock.note)
     return f"nobody, blocked by {display_key(lock.blocked_by)}" if lock.blocked_by else "nobody"
+
+
+def _needs(waiter: Waiter) -> str:
+    """A large request waits although some permits are free."""
+    return f", needs {waiter.weight}" if (waiter.weight or 1) > 1 else ""
 
 
 def _noted(note: str | None) -> str:
@@ -160,7 +166,9 @@ def held_ms(lock: Lock) -> float | None:
 
 def more_permits(detail: LockDetail) -> bool:
     """Return whether a key has permits or readers beyond the listed ones."""
-    return detail.lock is not None and (detail.lock.in_use or 0) > len(detail.permits)
+    return (
+        detail.lock is not None and bool(detail.lock.in_use) and detail.lock.grant_count > len(detail.permits)
+    )
 
 
 def describe(key: str, lock: Lock, *, on_terminal: bool = False) -> str:
@@ -169,11 +177,11 @@ def describe(key: str, lock: Lock, *, on_terminal: bool = False) -> str:
     since = f" for {shown(held_ms(lock))}" if lock.granted_at_ms else ""
     subject = f"the key set {', '.join(map(display_key, lock.keys))}" if lock.keys else display_key(key)
     if lock.limit:
-        subject = f"slot {lock.slot} of {subject}"
+        subject = f"{lock.slots_name} of {subject}"
     elif lock.shared:
         subject = f"a shared lock on {subject}"
     holder = with_token_name(text(lock.name or "an unnamed client"), lock.token_name)
     return (
-        f"{subject} is held by {holder} (token {text(lock.token)}){since},"
+        f"{subject} {'are' if (lock.weight or 1) > 1 else 'is'} held by {holder} (token {text(lock.token)}){since},"
         f" {shown(lock.lease_left_ms)} of its lease left"
     )
