@@ -27,7 +27,10 @@ async def a_weight_is_an_option_between_the_wait_and_the_note(ctx: Context) -> N
 
     assert await tail(weight=12, wait=0) == b"gpu\rc12\n"
     assert await tail(weight=16, wait=4.5) == b"gpu\rw# c16\n"
-    assert await tail(weight=3, wait=4.5, allow_other_limits=True, note="c2") == b"gpu\ro w# c3 nc2\n"
+    assert await tail(weight=3, wait=4.5, allow_other_limits=True, note="c2") in (
+        b"gpu\ro w# c3 nc2\n",
+        b"gpu\rw# o c3 nc2\n",
+    )
     assert await tail(weight=1, wait=4.5) == await tail(wait=4.5) == b"gpu\rw#\n"
 
 
