@@ -1,16 +1,23 @@
 """A running gateway follows its client.toml."""
 
+import asyncio
 import contextlib
 import json
 import os
+import shutil
 import socket
 import threading
+from unittest import mock
 
 import pytest
 
 from tests.gateway.support import certificates, gateway_process
 from tests.support.waiting import eventually, soon
+from ticketing import TicketBroker
+from ticketing.config.directory.create import make_cluster
 from ticketing.gateway.cluster_file import ClusterFile
+from ticketing.gateway.settings import GatewayLimits, GatewaySettings
+from ticketing.gateway.token_check import connect
 from ticketing.inputs.client_file import ConnectionFlags, find_access
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.local.processes import stop_nodes
@@ -117,7 +124,7 @@ async def test_wrong_token_is_rejected_by_a_moved_node(cluster, start, write, ev
 
 
 async def test_mode_that_has_worked_never_becomes_weaker(start, write, events, tmp_path):
-    ca = str(certificates(tmp_path / "other")[0])
+    ca = certificates(tmp_path / "other")[0]
     file = following(write("127.0.0.1:1"))
     await start(file=file)
     for port, mode in enumerate([ca, "off", "insecure-skip-verify"], 2):
@@ -125,7 +132,7 @@ async def test_mode_that_has_worked_never_becomes_weaker(start, write, events, t
         await soon(lambda: events)
         events.clear()
         file.record_success(file.routes()[-1])
-        assert file.reload_broker("") == ((f"127.0.0.1:{port}", "127.0.0.1:1"), "", ca)
+        assert file.reload_broker("") == ((f"127.0.0.1:{port}", "127.0.0.1:1"), "", ca.read_bytes())
 
 
 @pytest.mark.process
@@ -161,7 +168,71 @@ async def test_file_of_another_cluster_takes_no_caller_away_even_in_an_outage(cl
         await api.ok("inspect", key="a")
 
 
-@pytest.mark.parametrize("text", [None, "addrs = [", 'addrs = ["127.0.0.1:2"]\ntls = "client.toml"'])
+@pytest.fixture(scope="module")
+def tls_cluster():
+    with (
+        mock.patch(
+            "ticketing.operate.local.cluster.make_cluster",
+            lambda specs, **options: make_cluster(specs, **options | {"tls": True}),
+        ),
+        contextlib.ExitStack() as starting,
+    ):
+        running = starting.enter_context(DevCluster(1))
+        stop = starting.pop_all()  # Other tests' clusters must start without the patch.
+    with stop, TicketBroker.from_config(running.config) as broker:
+        assert broker.wait_ready_sync(30)
+        yield running
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("ca_comes_first", [False, True])
+async def test_ca_of_another_cluster_is_ignored_with_its_file(
+    tls_cluster, start, write, events, tmp_path, ca_comes_first
+):
+    ca, foreign = tmp_path / "ca.pem", certificates(tmp_path / "other")[0]
+    shutil.copy(tls_cluster.home / "ca/ca.pem", ca)
+    file = following(write(tls_cluster.nodes[0].spec.client, tls=ca))
+    api = await start(tls_cluster, file=file, check_s=5)
+    if ca_comes_first:
+        foreign.replace(ca)
+        await soon(lambda: "configuration changed" in events)
+    write("127.0.0.1:1", tls=ca)
+    await soon(lambda: "configuration ignored" in events)
+    if not ca_comes_first:
+        foreign.replace(ca)
+    await asyncio.sleep(0.05)  # several polls
+    assert (await api.request("GET", "/readyz")).code == "ok"
+    await api.ok("inspect", key="a")
+    assert file.reload_broker("").tls == (tls_cluster.home / "ca/ca.pem").read_bytes()
+
+
+@pytest.mark.process
+async def test_changed_ca_of_the_same_cluster_reaches_open_brokers(
+    tls_cluster, start, write, events, tmp_path
+):
+    own, added = (
+        (tls_cluster.home / "ca/ca.pem").read_bytes(),
+        certificates(tmp_path / "next")[0].read_bytes(),
+    )
+    ca, draft = tmp_path / "ca.pem", tmp_path / "ca.draft"
+    ca.write_bytes(own)
+    file = following(write(tls_cluster.nodes[0].spec.client, tls=ca))
+    await start(tls_cluster, file=file)
+    settings = GatewaySettings("", (), file=file, limits=GatewayLimits(check_s=30))
+    async with await connect(settings, tls_cluster.cluster.client_token, print) as broker:
+        for text, event, trusted in (
+            (own + added, "changed", 2),
+            (b"half", "unusable", 2),
+            (own, "changed", 1),
+        ):
+            draft.write_bytes(text)
+            draft.replace(ca)
+            await soon(lambda: events)
+            assert events.pop() == f"configuration {event}"
+            assert len(broker._settings.access.current_tls().get_ca_certs()) == trusted
+
+
+@pytest.mark.parametrize("text", [None, "addrs = [", 'addrs = ["127.0.0.1:1"]\ntls = "client.toml"'])
 async def test_unusable_file_changes_nothing_until_it_is_corrected(start, write, events, text):
     path = write("127.0.0.1:1")
     file = following(path)

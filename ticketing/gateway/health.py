@@ -13,7 +13,7 @@ from ticketing.client.net.reasons import TOO_OLD
 from ticketing.client.options import tls
 from ticketing.gateway.cluster_file import Route
 from ticketing.gateway.settings import GatewaySettings
-from ticketing.gateway.token_check import ALLOW_AHEAD, routes_of, silent_logger
+from ticketing.gateway.token_check import ALLOW_AHEAD, routes_of, silent_logger, tls_of
 from ticketing.protocol.fields import split_address
 from ticketing.protocol.handshake import parse_banner
 from ticketing.server.log import Log
@@ -52,9 +52,9 @@ class Readiness:
 
     async def _problems(self, route: Route) -> list[str]:
         """Return why each node is unusable, or an empty list as soon as one is usable."""
+        mode = tls_of(self._settings, route)  # The CA file may have been renewed.
         try:
-            # The CA file may have been renewed.
-            context = await asyncio.to_thread(tls.context, route.tls, silent_logger())
+            context = await asyncio.to_thread(tls.context, mode, silent_logger())
         except TicketError as error:
             return [str(error)]
         async with asyncio.TaskGroup() as group:
@@ -63,6 +63,8 @@ class Readiness:
                 if not await finished:
                     for probe in probes:
                         probe.cancel()
+                    if self._settings.file is not None:
+                        self._settings.file.record_ca(route, mode)
                     return []
         return [probe.result() for probe in probes]
 

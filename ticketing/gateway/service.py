@@ -50,7 +50,8 @@ async def serve(settings: GatewaySettings, log: Log) -> AsyncIterator[str]:
             configuration=True,
         )
     # This validates the settings without connecting.
-    await new_broker(settings, routes_of(settings)[0], "").aclose()
+    first = routes_of(settings)[0]
+    await new_broker(settings, first.addrs, first.tls, "").aclose()
     certificate = None if settings.identity is None else Certificate(settings.identity, log)
     brokers = Brokers(settings, log)
     server = web.Server(

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 from ticketing.client import TicketBroker, TicketError
 from ticketing.client.net.domain import dated_ahead
 from ticketing.client.net.reasons import DomainAhead
+from ticketing.client.options.tls import TlsMode
 from ticketing.gateway.cluster_file import Route
 from ticketing.gateway.problems import CHALLENGE, Problem, ProblemError
 from ticketing.gateway.settings import GatewaySettings
@@ -44,12 +45,17 @@ def routes_of(settings: GatewaySettings) -> list[Route]:
     return [Route(settings.addrs, settings.cluster_tls)] if settings.file is None else settings.file.routes()
 
 
-def new_broker(settings: GatewaySettings, route: Route, token: str) -> TicketBroker:
+def tls_of(settings: GatewaySettings, route: Route) -> TlsMode:
+    """Return the TLS mode for a new connection."""
+    return route.tls if settings.file is None else settings.file.tls_of(route)
+
+
+def new_broker(settings: GatewaySettings, addrs: tuple[str, ...], tls: TlsMode, token: str) -> TicketBroker:
     """Create a broker without connecting it."""
     broker = TicketBroker(
-        route.addrs,
+        addrs,
         token=token,
-        tls=route.tls,
+        tls=tls,
         name="gateway",
         logger=silent_logger(),
         allow_future_domain=settings.allow_future_domain,
@@ -71,15 +77,17 @@ async def connect(settings: GatewaySettings, token: str, log: Log) -> TicketBrok
 
 
 async def _connect(settings: GatewaySettings, route: Route, token: str, log: Log) -> TicketBroker:
-    broker = None
+    broker, tls = None, tls_of(settings, route)
     async with contextlib.AsyncExitStack() as cleanup:
         try:
-            broker = await cleanup.enter_async_context(new_broker(settings, route, token))
+            broker = await cleanup.enter_async_context(new_broker(settings, route.addrs, tls, token))
             if await broker.wait_ready(settings.limits.check_s):
                 if settings.file is not None:
                     settings.file.record_success(route)
+                    settings.file.record_ca(route, tls)
                     # Not earlier, or one caller's wrong token would switch the addresses for everybody.
                     broker._follow(partial(settings.file.reload_broker, token))
+                    broker._settings.access.config_has_ca = True
                 cleanup.pop_all()
                 return broker
             reason = ""
