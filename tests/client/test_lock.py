@@ -393,18 +393,6 @@ def test_dropped_ticket_logs_where_it_was_acquired(threaded, caplog):
     assert {record.levelname for record in caplog.records} == {"WARNING"}
 
 
-def test_pickling_says_what_to_pass_instead(threaded):
-    with TicketBroker([threaded.address]) as broker, broker.lock("key") as ticket:
-        for value, hint in (
-            (ticket, "detach"),
-            (ticket.lost, "detach"),
-            (broker.lock("key"), "key"),
-            (broker, "each"),
-        ):
-            with pytest.raises(TypeError, match=f"cannot pickle.*{hint}"):
-                pickle.dumps(value)
-
-
 async def test_acquire_without_a_block_is_extended(server, broker, locks, clock):
     ticket = await broker.lock("key", lease=9).acquire()
     await clock.advance(12, server)

@@ -9,11 +9,12 @@ import os
 import sys
 import threading
 import warnings
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
 from dataclasses import replace
 from functools import lru_cache, partial
 from types import TracebackType
-from typing import Any, NoReturn
+from typing import Any
 
 from ticketing.client.blocks.adopted import AdoptedTicket
 from ticketing.client.blocks.decorator import Keys, is_async
@@ -38,6 +39,7 @@ from ticketing.client.options import arguments
 from ticketing.client.options import tls as tls_modes
 from ticketing.client.options.access import ClusterAccess, ConfigFile, Configured
 from ticketing.client.options.arguments import Seconds
+from ticketing.client.options.recipe import NOT_FROM_CONFIG, Recipe
 from ticketing.client.options.settings import DIRECT_CONNECTIONS, Settings
 from ticketing.client.options.tls import TlsMode
 from ticketing.client.runtime import process, shutdown
@@ -45,13 +47,15 @@ from ticketing.client.runtime.runtime import Phase, Runtime, Work
 from ticketing.client.system.awaited import must_be_awaited
 from ticketing.client.system.futures import running_loop
 from ticketing.client.system.threads import GlobalLock
-from ticketing.client.telemetry import ClientLogger, EventEmitter, OnEvent
+from ticketing.client.telemetry import DEFAULT_LOGGER, ClientLogger, EventEmitter, OnEvent
 from ticketing.client.ticket import Ticket, note_origin
 from ticketing.clock import Clock, best_effort_elapsed_ns
 from ticketing.protocol.fields import LEASE_MAX, SHARED
 from ticketing.units import NEVER_NS, SECOND
 
 _starting = GlobalLock()
+_worker_brokers: deque[TicketBroker] = deque(maxlen=16)
+"""The brokers that were unpickled here. One that drops out closes when its last lock is gone."""
 process.install_hooks()
 
 
@@ -60,6 +64,14 @@ class TicketBroker:
 
     It connects and starts one background thread on first use, and does so again in a forked child. Leaving its
     `with` or `async with` block closes it.
+
+    Worker processes:
+        A broker from `from_config` can be pickled, and so can its locks, mutexes and decorated functions. A worker
+        process gets one broker of its own, which repeats that call of `from_config` on first use. The first use raises
+        `InvalidInputError` if the worker finds no configuration, or one that lists no address that the sender knows.
+
+        The pickle has no client token, so a broker that got `token=` refuses with `TypeError`. `logger` and `on_event`
+        stay in the sender's process.
 
     Threads and loops:
         The background thread serves all callers. It finishes extensions, releases and cancels even if an event loop
@@ -75,6 +87,9 @@ class TicketBroker:
     """
 
     _runtime: Runtime | None = None
+    _recipe: Recipe | None = None
+    _awaits_config = False
+    """It was unpickled, and has only the sender's addresses so far."""
 
     def __init__(
         self,
@@ -114,7 +129,7 @@ class TicketBroker:
 
         """
         arguments.check_callback("on_event", on_event)
-        logger = logger or logging.getLogger("ticketing.client")
+        logger = logger or logging.getLogger(DEFAULT_LOGGER)
         self._settings = Settings(
             access=ClusterAccess(
                 Configured(addrs, token, tls_modes.with_ca(tls, ca_pem)), ClientLogger(logger)
@@ -154,6 +169,7 @@ class TicketBroker:
             options["addrs"] = arguments.addresses(options["addrs"])  # an iterator can be read only once
         if (ca_pem := options.pop("ca_pem", None)) is not None:
             options["tls"] = tls_modes.with_ca(options.get("tls"), ca_pem)
+        recipe = Recipe.of(path, options)
         file = ConfigFile(path, {name: options.pop(name) for name in Configured._fields if name in options})
         try:
             broker = cls(**file.read()._asdict(), **options)
@@ -161,6 +177,7 @@ class TicketBroker:
             if error.kind == "io" and file.tls_source:  # the CA file is unusable
                 raise TicketError(error.kind, f"{file.tls_source}: {error}") from error.__cause__
             raise
+        broker._recipe = recipe
         if file.found_file:
             broker._follow(file.read)
         for warning in file.warnings:
@@ -181,10 +198,10 @@ class TicketBroker:
     def __deepcopy__(self, memo: object) -> TicketBroker:
         return self
 
-    def __reduce__(self) -> NoReturn:
-        raise TypeError(
-            "cannot pickle a TicketBroker; create one in each process, for example with `from_config()`"
-        )
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._recipe is None or self._recipe.refusal:
+            raise TypeError(self._recipe.refusal if self._recipe else NOT_FROM_CONFIG)
+        return _worker_broker, (type(self), self._recipe, sorted(self._settings.access.known.addresses))
 
     @property
     def domain(self) -> str | None:
@@ -781,6 +798,8 @@ class TicketBroker:
         runtime = self._runtime
         if runtime is not None and runtime.pid == os.getpid():
             return runtime
+        if self._awaits_config and not self._closed:
+            self._read_own_config()
         with _starting.held:
             if runtime := self._own_runtime():
                 return runtime
@@ -793,9 +812,34 @@ class TicketBroker:
         self._close_if_requested(runtime)
         return runtime
 
+    def _read_own_config(self) -> None:
+        """Unpickling must not do this: a scheduler unpickles tasks too, and a failure there can hang a process pool."""
+        assert self._recipe is not None
+        access = self._recipe.read_access(self._settings.access.known, self._settings.logger)
+        with _starting.held:
+            if self._awaits_config:
+                self._settings, self._awaits_config = replace(self._settings, access=access), False
+
     def _close_if_requested(self, runtime: Runtime) -> None:
         if self._closed:
             shutdown.close_soon(runtime)
+
+
+def _worker_broker(kind: type[TicketBroker], recipe: Recipe, addresses: list[str]) -> TicketBroker:
+    """Return this process's broker for a pickled one. It stays open between tasks, so they share its connections."""
+    with _starting.held:
+        for broker in _worker_brokers:
+            known = broker._settings.access.known
+            if (type(broker), broker._recipe, broker._closed) == (kind, recipe, False) and known.has_any(
+                addresses
+            ):
+                if broker._awaits_config:
+                    known.add(*addresses)
+                return broker
+        broker = kind(addresses, **recipe.other_options())
+        broker._recipe, broker._awaits_config = recipe, True
+        _worker_brokers.append(broker)
+        return broker
 
 
 def _lock_options(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, overload
+from typing import Any, NamedTuple, overload
 
 from ticketing.client.blocks.decorator import (
     Key,
@@ -64,9 +64,6 @@ class Once:
 
     def __repr__(self) -> str:
         return f"<Once {self._key!r}>"
-
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("cannot pickle a Once; decorate a module-level function, and pass that function")
 
     @must_be_awaited
     async def run[T](self, work: Callable[[Ticket], Awaitable[T]]) -> OnceResult[T]:

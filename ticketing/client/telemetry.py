@@ -24,6 +24,7 @@ from ticketing.client.errors import IndeterminateCancelledError, TicketError, Ti
 from ticketing.client.system import reporter
 from ticketing.client.system.threads import after_fork, green_library
 
+DEFAULT_LOGGER = "ticketing.client"
 _HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
 _uncounted: deque[tuple[Counters, Event]] = deque()
 _counting = RLock()
@@ -104,6 +105,10 @@ class ClientLogger(logging.LoggerAdapter[logging.Logger]):
     """A logger whose calls never wait for a handler, a filter or a record factory."""
 
     _SUBJECTS_MAX = 1000
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """A worker process logs to the default logger. The application's may be anything, and carry any context."""
+        return ClientLogger, (logging.getLogger(DEFAULT_LOGGER),)
 
     @cached_property
     def _warned(self) -> set[tuple[str, str]]:

@@ -26,6 +26,9 @@ def key_template(template: str, function: Callable[..., object]) -> Callable[...
     """Return a function that formats the key from the arguments of a call. Unknown fields are refused now."""
     # An annotation may name something that is not defined yet, such as the method's own class.
     signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+    # Such a reference holds its module's variables, which must not travel with a pickled function.
+    bare = [each.replace(annotation=each.empty) for each in signature.parameters.values()]
+    signature = signature.replace(parameters=bare, return_annotation=signature.empty)
     allowed = f"a format string whose fields are among ({', '.join(signature.parameters)})"
     try:
         fields = [field for _, field, _, _ in _FORMATTER.parse(template) if field is not None]

@@ -15,18 +15,22 @@ class KnownAddresses:
     """The latest addresses from accepted configurations, nodes' banners and leader hints. Any thread may use it."""
 
     def __init__(self, configured: Sequence[str]) -> None:
-        self._addresses: tuple[str, ...] = ()
+        self.addresses: tuple[str, ...] = ()
         """Newest first, and replaced whole."""
         self.add(*configured)
 
     def add(self, *addresses: str) -> None:
         """Record addresses of this cluster."""
-        newest_first = dict.fromkeys((*map(str.lower, addresses), *self._addresses))
-        self._addresses = tuple(newest_first)[:KNOWN_MAX]
+        newest_first = dict.fromkeys((*map(str.lower, addresses), *self.addresses))
+        self.addresses = tuple(newest_first)[:KNOWN_MAX]
+
+    def has_any(self, addresses: Sequence[str]) -> bool:
+        """Return whether one of these is an address of this cluster."""
+        return any(address.lower() in self.addresses for address in addresses)
 
     def refusal(self, configured: Sequence[str]) -> str:
         """Say why a configuration with these addresses must be ignored, or return an empty string."""
-        if any(address.lower() in self._addresses for address in configured):
+        if self.has_any(configured):
             return ""
         return (
             f"the configuration now lists {', '.join(configured)}, and none of these is a known address of this"
