@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import json
 import socket
 import struct
 import time
@@ -62,6 +63,27 @@ async def test_semaphore(api, key):
     await api.ok("extend", **permits[1])
     await api.ok("release", **permits[1])
     assert (await api.ok("acquire", key=key, limit=2))["slot"] == 1
+
+
+async def test_weights(api, key):
+    one, three = [await api.ok("acquire", key=key, limit=5, **more) for more in ({}, {"weight": 3})]
+    assert (one["slots"], three["slots"], three["slot"]) == ([0], [1, 2, 3], 1)
+    state = await api.ok("inspect", key=key)
+    assert ([holder["weight"] for holder in state["holders"]], state["in_use"]) == ([1, 3], 4)
+    assert await api.code("acquire", key=key, limit=5, weight=2, wait=0) == "timeout"
+    assert await api.code("acquire", key=key, limit=5, weight=6) == "invalid_input"
+    await api.ok("extend", **three)
+    await api.ok("release", **one)
+    assert (await api.ok("acquire", key=key, limit=5, weight=2, wait=0))["slots"] == [0, 4]
+
+
+async def test_only_a_grant_with_more_than_1000_slots_may_be_too_large_to_post(api, key):
+    large, highest = [await api.ok("acquire", key=key, limit=10_000, weight=each) for each in (9000, 1000)]
+    indented = {"data": json.dumps(highest, indent=4), "headers": {"Content-Type": "application/json"}}
+    assert (await api.request("POST", "/v1/release", **indented)).code == "ok"
+    assert "leave out a grant's `slots`" in (await api.post("release", **large)).body["detail"]
+    del large["slots"]
+    await api.ok("release", **large)
 
 
 async def test_semaphore_limit_changes_while_it_is_in_use(api, key):

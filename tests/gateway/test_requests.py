@@ -56,6 +56,8 @@ def test_default_limits_fit_the_documented_open_file_limit():
         ("acquire", b'{"keys": ["a"], "shared": true}', "one key"),
         ("acquire", b'{"key": "a", "limit": 2, "shared": true}', "one key"),
         ("acquire", b'{"key": "a", "allow_other_limits": true}', "Only a semaphore"),
+        ("acquire", b'{"key": "a", "weight": 2}', "use `weight` with `limit`"),
+        ("acquire", b'{"key": "a", "limit": 2, "weight": 0}', "weight"),
         ("acquire", b'{"keys": []}', "keys"),
         ("acquire", b'{"key": "a", "ttl": 5}', "ttl"),
         ("acquire", b'{"key": "a", "wait": 256}', "255"),

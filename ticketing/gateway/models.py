@@ -31,6 +31,14 @@ Keys = Annotated[
 Limit = Annotated[
     int, Meta(ge=1, le=PERMITS_MAX, description="Makes `key` a semaphore with this many permits.")
 ]
+Weight = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=PERMITS_MAX,
+        description="How many of the semaphore's permits to take together, at most `limit`. The default is 1.",
+    ),
+]
 Shared = Annotated[
     bool, Meta(description="Hold `key` as one of many readers. A request without this is the writer.")
 ]
@@ -57,7 +65,14 @@ MaxWaiting = Annotated[
         "at this gateway. Only requests with this field count.",
     ),
 ]
-Slot = Annotated[int, Meta(ge=0, description="The permit's number. Fencing tokens rise per slot.")]
+Slot = Annotated[
+    int,
+    Meta(ge=0, description="The permit's number, or the lowest of several. Fencing tokens rise per slot."),
+]
+Slots = Annotated[
+    list[Annotated[int, Meta(ge=0)]],
+    Meta(description="The numbers of all permits, in rising order. Fence each of them."),
+]
 Version = Annotated[
     str,
     Meta(pattern="^[0-9]{1,20}$", description="Identifies the set of holders. Compare it only for equality."),
@@ -93,11 +108,12 @@ ValidMs = Annotated[
 
 
 class Acquire(Struct, forbid_unknown_fields=True):
-    """Give `key` for a lock or a reader, `keys` for a key set, or `key` and `limit` for a semaphore permit."""
+    """Give `key` for a lock or a reader, `keys` for a key set, or `key` and `limit` for a semaphore's permits."""
 
     key: Key | UnsetType = UNSET
     keys: Keys | UnsetType = UNSET
     limit: Limit | UnsetType = UNSET
+    weight: Weight | UnsetType = UNSET
     shared: Shared = False
     allow_other_limits: OtherLimits = False
     note: Note = ""
@@ -115,10 +131,12 @@ class Acquire(Struct, forbid_unknown_fields=True):
             raise ValueError("A reader locks one key; use `shared` without `keys` and `limit`")
         if self.allow_other_limits and self.limit is UNSET:
             raise ValueError("Only a semaphore has a limit; use `allow_other_limits` with `limit`")
+        if self.weight is not UNSET and self.limit is UNSET:
+            raise ValueError("Only a semaphore has permits; use `weight` with `limit`")
 
 
 class Grant(Struct, omit_defaults=True):
-    """A granted lock. Post it unchanged to extend or release it."""
+    """A granted lock. Post it to extend or release it. Leave out `slots` if it has more than 1,000."""
 
     key: Key
     keys: Keys
@@ -128,6 +146,7 @@ class Grant(Struct, omit_defaults=True):
     domain: Domain | None = None
     slot: Slot | None = None
     shared: Annotated[bool, Meta(description="Other readers may hold the key too.")] = False
+    slots: Slots | None = None
 
 
 class Release(Struct):
@@ -193,6 +212,7 @@ class Holder(Struct, omit_defaults=True):
     shared: bool = False
     limit: int | None = None
     slot: Slot | None = None
+    weight: Annotated[int | None, Meta(description="How many of a semaphore's permits it holds.")] = None
 
 
 class KeyState(Struct):
@@ -209,6 +229,7 @@ class KeyState(Struct):
             description="For a free key that is reserved, the held key that its waiters need, if it is in scope."
         ),
     ]
+    in_use: Annotated[int, Meta(description="A semaphore's permits in use. For other locks, `holder_count`.")]
 
 
 class Health(Struct):

@@ -36,7 +36,7 @@ def document() -> dict[str, Any]:
     ]
     references, schemas = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     schemas["Acquire"]["oneOf"] = [{"required": ["key"]}, {"required": ["keys"]}]
-    schemas["Acquire"]["dependentRequired"] = {"limit": ["key"]}
+    schemas["Acquire"]["dependentRequired"] = {"limit": ["key"], "weight": ["limit"]}
     # A flag that is false is valid with any other field.
     schemas["Acquire"]["allOf"] = [
         {"if": {"required": [flag], "properties": {flag: {"const": True}}}, "then": rule}

@@ -45,7 +45,7 @@ class Call(NamedTuple):
 
 
 async def acquire(call: Call, body: Acquire) -> Grant:
-    """Wait for a lock, key set, permit or shared lock. Cancelling this leaves the queue."""
+    """Wait for a lock, key set, permits or shared lock. Cancelling this leaves the queue."""
     broker = call.broker
     if body.key is UNSET:
         assert body.keys is not UNSET
@@ -53,7 +53,10 @@ async def acquire(call: Call, body: Acquire) -> Grant:
     elif body.limit is UNSET:
         create = partial(broker.lock, body.key, shared=body.shared)
     else:
-        create = partial(broker.semaphore, body.key, body.limit, allow_other_limits=body.allow_other_limits)
+        weight = 1 if body.weight is UNSET else body.weight
+        create = partial(
+            broker.semaphore, body.key, body.limit, weight=weight, allow_other_limits=body.allow_other_limits
+        )
     lock = create(
         wait=body.wait,
         lease=body.lease,
@@ -87,6 +90,7 @@ async def acquire(call: Call, body: Acquire) -> Grant:
         ticket.domain,
         ticket.slot,
         body.shared,
+        list(ticket.slots) or None,
     )
 
 
@@ -139,11 +143,18 @@ def _describe(state: client.KeyState) -> KeyState:
             each.shared,
             each.limit,
             each.slot,
+            each.weight if each.limit else None,
         )
         for each in state.holders
     ]
     return KeyState(
-        state.key, str(state.version), holders, state.holder_count, state.waiting, state.blocked_by
+        state.key,
+        str(state.version),
+        holders,
+        state.holder_count,
+        state.waiting,
+        state.blocked_by,
+        state.in_use,
     )
 
 

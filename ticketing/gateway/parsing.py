@@ -69,4 +69,7 @@ async def _receive(request: web.BaseRequest, timeout_s: float) -> bytes:
 
 def _check_size(size: int) -> None:
     if size > BODY_BYTES_MAX:
-        raise ProblemError(Problem.TOO_LARGE, f"send at most {BODY_BYTES_MAX} bytes")
+        raise ProblemError(
+            Problem.TOO_LARGE,
+            f"send at most {BODY_BYTES_MAX} bytes; leave out a grant's `slots` or a state's `holders`",
+        )

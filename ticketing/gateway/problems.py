@@ -33,7 +33,7 @@ class Problem(Enum):
     TIMEOUT = 423, "The lock was not granted within the wait"
     BUSY = 429, "A limit or quota is reached"
     INTERNAL = 500, "The gateway failed"
-    UNSUPPORTED = 501, "A node is too old for this request"
+    UNSUPPORTED = 501, "A node is too old for this request, or the upgrade is not finished"
     UNAVAILABLE = 503, "The gateway cannot reach a leader, or is stopping"
     INDETERMINATE = 504, "The cluster did not respond, so the request may have taken effect"
 

@@ -32,7 +32,7 @@ _COMMON = (
 
 ROUTES = {
     "/v1/acquire": Route(
-        "Wait for a lock, shared lock, key set or semaphore permit",
+        "Wait for a lock, shared lock, key set or a semaphore's permits",
         "The request joins the same queue as native clients and keeps its position through a leader change. "
         "Closing or half-closing the connection leaves the queue. After any error, do not start the work. "
         "If the response is lost, the key may stay locked until the lease expires.",
