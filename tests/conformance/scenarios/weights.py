@@ -193,3 +193,13 @@ async def a_state_with_malformed_weights_closes_the_session(ctx: Context) -> Non
         request = await server.next("I")
         request.state(3, wire.holder(5, limit=8, slot=field), in_use=3)
         await request.session.wait_closed()
+
+
+@scenario("inspection")
+async def a_weighted_grant_whose_slots_are_missing_is_not_adopted(ctx: Context) -> None:
+    for mask in ("0", wire.mask([1, 4])):
+        server, broker = await leader_and_broker(ctx, scripts_inspections=True)
+        adoption = broker.adopt("gpu", 5)
+        (await server.next("I")).state(3, wire.holder(5, limit=8, slot=f"1 3 {mask}"), in_use=3)
+        await adoption.failure()
+        assert "X" not in [request.frame.opcode for request in server.log]
