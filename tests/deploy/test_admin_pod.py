@@ -3,6 +3,7 @@
 import base64
 import datetime
 import json
+import re
 import tomllib
 import uuid
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
+from tests.support.cluster import as_if_upgraded
 from ticketing.admin.client import Reply
 from ticketing.admin.errors import AdminError
 from ticketing.config import replacement
@@ -23,7 +25,9 @@ from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeList
+from ticketing.operate import upgrade
 from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
 from ticketing.reports.diagnosis import ClusterState, Diagnosis
 
@@ -373,6 +377,50 @@ def test_recover_with_follows_the_values(namespace):
         return tomllib.loads(namespace.secret("nodes")["node-2.toml"].decode())["cluster"].get("recover_with")
 
     assert [setting({"cluster": {"recover_with": "majority"}}), setting()] == ["majority", None]
+
+
+def cluster_versions(namespace):
+    files = (text for name, text in namespace.secret("nodes").items() if re.fullmatch(r"node-\d\.toml", name))
+    return {tomllib.loads(text.decode())["cluster"].get("cluster_version") for text in files}
+
+
+def upgraded_release(namespace):
+    """Store the directory as the chart of 1.10 does."""
+    cluster = namespace.start_pod()
+    assert cluster_versions(namespace) == {2}
+    as_if_upgraded(cluster.root)
+    delivery_for(cluster).publish()
+
+
+@pytest.mark.parametrize("values", [{"settings": {"limits": {"keys": 5000}}}, {"nodes": 1}])
+def test_an_upgraded_release_keeps_files_that_1_10_can_read(namespace, values):
+    upgraded_release(namespace)
+    namespace.start_pod(**values)
+    assert cluster_versions(namespace) == {None}
+
+
+def test_finish_upgrade_waits_for_the_kubelet_and_outlasts_new_values(namespace, monkeypatch):
+    upgraded_release(namespace)
+    cluster, mounted, loaded = namespace.start_pod(), [1], {}
+
+    def call(_access, address, _method, path, _body):
+        (node,) = (node for node in cluster.nodes() if node.spec.admin == address)
+        if path == "/v1/reload":
+            loaded[node.name] = mounted[-1]
+        process, version = {"loaded": local_fingerprints(node)}, loaded.get(node.name, 1)
+        return process | {
+            "process": process,
+            "cluster_version": version,
+            "configured_cluster_version": version,
+        }
+
+    monkeypatch.setattr("ticketing.operate.credentials.reload.call", call)
+    clock = SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: mounted.extend(cluster_versions(namespace)))
+    monkeypatch.setattr(upgrade, "time", clock)
+    finished = upgrade.finish_upgrade(cluster, files_only=False, yes=True)
+    assert (finished.outcome.code, finished.unconfirmed, mounted) == (0, [], [1, 2])
+    namespace.start_pod({"limits": {"keys": 5000}})
+    assert cluster_versions(namespace) == {2}
 
 
 def test_an_idle_pass_writes_nothing_and_needs_no_lock(namespace):

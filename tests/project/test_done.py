@@ -133,6 +133,13 @@ def cluster(*earlier, mode="ssh", **troubles):
     return prepare
 
 
+def upgraded_cluster(s):
+    """Its nodes run 2.0 from files that the command cannot reach."""
+    hosts = Hosts(s.folder, s.patch, "manual")
+    status = hosts.leader.status
+    hosts.leader.status = lambda name: status(name) | {"cluster_version": 1, "configured_cluster_version": 1}
+
+
 HELD = answers("/v1/locks", {"locks": [lock("k")], "next": None})
 STALE = answers("/v1/locks", {"locks": [lock("k", waiting=None)], "stale": True})
 MORE = answers("/v1/clients", {"clients": [], "more": True})
@@ -221,6 +228,7 @@ ROWS = [
     Row("config push", cluster(**NO_RELOAD), 9),
     Row("config set limits.keys 5000", cluster(mode="manual"), 9, "--files-only"),
     Row("config set history.enabled false", cluster(), 2, "add --yes"),
+    Row("finish-upgrade --yes", upgraded_cluster, 9, "copy the node.toml of node-1, node-2 and node-3"),
     Row("config pull --yes", cluster(**NO_SSH), 9, "did not read the files"),
     Row("config rebuild --dir nowhere", nothing, 2),
     Row("token rotate", cluster(**NO_RELOAD), 9),

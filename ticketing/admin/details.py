@@ -10,6 +10,7 @@ from ticketing.admin.client import Reply, platform_of, statuses_of
 from ticketing.admin.down_nodes import absent_nodes
 from ticketing.admin.errors import AGENT_HINT, RENEW_HINT
 from ticketing.admin.finding import Finding, failed, passed, warned
+from ticketing.admin.versions import version_details
 from ticketing.reports.diagnosis import check_links
 from ticketing.reports.expiry import DAY_MS, Period, expiring_in_ms
 from ticketing.reports.models import SESSIONS_DEFAULT, NodeStatus
@@ -40,11 +41,7 @@ def detail_findings(leader: NodeStatus, replies: Sequence[Reply]) -> Iterator[Fi
     for peer in leader.clock.peers:
         if not peer.wrong and (problem := peer.problem("the leader's")):
             yield failed("clocks", peer.place, problem, "check the link to that host, and its time service")
-    versions = sorted({str(status.version) for status in statuses})
-    if len(versions) > 1:
-        yield warned("versions", "nodes", f"differ: {', '.join(versions)}", "finish the upgrade")
-    elif versions:
-        yield passed("versions", "nodes", f"all run {versions[0]}")
+    yield from version_details(statuses)
 
 
 def certificate_days(status: NodeStatus) -> float | None:

@@ -26,7 +26,7 @@ _NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
     ),
     ("cluster.cluster_version",): (
         "ends the chance of a rollback and can only rise",
-        "raise it with `ticketing finish-upgrade`",
+        "raise it with " + cmd.FINISH_UPGRADE,
     ),
 }
 """The beginnings of the keys that cannot be set on all nodes alike, with the reason and the hint."""

@@ -103,7 +103,7 @@ class SupervisedSite(Site):
 
     async def _call(self, address, method, path, body=None):
         host = next((host for host in self.running() if host.spec.admin == address), None)
-        if host is None or path in ("/v1/status", "/v1/reload"):
+        if host is None or path.startswith(("/v1/status", "/v1/reload", "/v1/members")):
             value = await super()._call(address, method, path, body)
             if host is not None and path == "/v1/status":
                 fixed = host.started_with.fixed
@@ -141,11 +141,12 @@ class SupervisedSite(Site):
 
 
 @contextlib.contextmanager
-def serving(directory):
-    """Yield a site with three nodes that serve."""
+def serving(directory, prepare=lambda root: None):
+    """Yield a site with three nodes that serve. `prepare` may edit the cluster directory before the first push."""
     site = SupervisedSite(directory)
     plan = plan_cluster(nodes=3, hosts=HOSTS, tls=True, now_ms=1)
     write_cluster(msgspec.structs.replace(plan, ssh_user="root", auto_recover=True), site.root)
+    prepare(site.root)
     clock = SimpleNamespace(sleep=site._sleep, monotonic=lambda: site.world.now_ns / SECOND)
     with (
         site.installed(),

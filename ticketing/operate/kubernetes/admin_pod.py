@@ -177,7 +177,7 @@ class AdminPod:
                     self._renew_certificates(ClusterDirectory(copy))
 
     def _observe(self, stored: Path, access: AdminAccess) -> Observation:
-        """Look at the release. What Kubernetes refuses to show, as with an older chart's Role, stays empty."""
+        """Look at the release. What Kubernetes refuses to show stays empty."""
         begun_s = time.monotonic()
         pods_before = self._pods()
         replies = fetch_statuses(access)

@@ -42,6 +42,7 @@ from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.operate.credentials import named
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.paths import exists
+from ticketing.releases import FINISHED
 from ticketing.units import MS
 
 CREDENTIALS_MOUNT = Path("/etc/ticketing-credentials")
@@ -90,7 +91,7 @@ def open_directory(release: Release, root: Path) -> bool:
 
 
 def recreate(release: Release, root: Path, obsolete_pods: list[str]) -> None:
-    """Give a cluster that has never formed the chart's size. It keeps its tokens and its CA."""
+    """Give a cluster that has never formed the chart's size. It keeps its tokens, CA and cluster version."""
     with changing(release, root) as cluster, store.stored_copy(root) as old:
         first = ClusterDirectory(old).nodes()[0]
         credentials = {
@@ -98,6 +99,9 @@ def recreate(release: Release, root: Path, obsolete_pods: list[str]) -> None:
             "admin_token": first.settings.admin_tokens[-1],
         }
         _create(release, draft := old.with_name("new"), credentials)
+        if first.model.cluster.cluster_version < FINISHED:  # `helm rollback` to 1.10 must still work.
+            for node in ClusterDirectory(draft).nodes():
+                set_values(node.file, {"cluster.cluster_version": None})
         store.clear(root)
         shutil.copytree(draft, root, dirs_exist_ok=True)
         if not release.own_certificate:

@@ -1,0 +1,137 @@
+"""`finish-upgrade` over SSH, with the real node logic. tests/processes/procedures has the cases with 1.10."""
+
+import shutil
+
+import pytest
+
+from tests.operate.settings.supervised import serving
+from tests.support.cluster import as_if_upgraded
+from tests.support.sampling import sample
+from ticketing.admin.client import Reply
+from ticketing.admin.health import cluster_health
+from ticketing.config.load import load_node
+from ticketing.server.admin.status_json import status_json
+from ticketing.units import SECOND
+
+pytestmark = pytest.mark.slow
+
+FINISH = "finish-upgrade --yes"
+FINISHED = [(2, 2)] * 3
+
+
+@pytest.fixture
+def site(tmp_path):
+    with serving(tmp_path, prepare=as_if_upgraded) as site:
+        assert site.acquire(b"held", 200) == "G"
+        yield site
+
+
+def versions(site):
+    """Each node's version in force, and that of the file which it has loaded."""
+    site.world.run(SECOND)
+    statuses = (host.up.status() for host in site.running())
+    return [(status.cluster_version, status.configured_cluster_version) for status in statuses]
+
+
+def files(site):
+    return {file: file.read_bytes() for file in site.root.parent.rglob("node.toml")}
+
+
+def doctor_says(site):
+    replies = [
+        Reply(host.spec.name, host.spec.admin, status_json(host.up.status())) for host in site.running()
+    ]
+    health = cluster_health(replies)
+    assert health.faults == health.warnings == []
+    return [str(each.message) for each in health.details if each.code == "versions" and each.level != "ok"]
+
+
+def test_the_command_asks_once_and_needs_no_restart(site):
+    before, processes = files(site), [host.node for host in site.running()]
+    (notice,) = doctor_says(site)
+    assert notice.endswith("when you no longer need a rollback to 1.10, run `ticketing finish-upgrade`")
+    code, said = site.told("finish-upgrade")
+    assert (code, "ends the chance of a rollback" in said, files(site)) == (2, True, before)
+    assert site.told(FINISH)[0] == 0
+    assert (versions(site), doctor_says(site)) == (FINISHED, [])
+    assert ([host.node for host in site.running()], site.holds(b"held")) == (processes, True)
+    assert site.told("finish-upgrade")[0] == 0
+
+
+def test_a_silent_node_stops_the_command_before_any_change(site):
+    before = files(site)
+    site.kill("c")
+    code, said = site.told(FINISH)
+    assert (code, "no answer from node-3" in said, files(site)) == (9, True, before)
+
+
+def test_files_only_names_the_unchecked_node_and_delivers_nothing(site):
+    site.kill("c")
+    code, said = site.told("finish-upgrade --files-only")
+    assert (code, "cannot reach node-3" in said) == (2, True)
+    assert site.told(FINISH, "--files-only")[0] == 0
+    assert versions(site) == [(1, 1)] * 2
+    assert {load_node(file).settings.node.cluster_version for file in site.root.glob("*/node.toml")} == {2}
+
+
+def test_a_node_that_fails_after_the_check_fails_the_command_until_it_has_the_file(site):
+    site.on_point = lambda label: site.kill("c") if label == "push to a" else None
+    code, said = site.told(FINISH)
+    assert (code, "not finished on node-3" in said, "run this command again" in said) == (9, True, True)
+    site.on_point = lambda label: None
+    site.dead.clear()
+    site.boot("c")
+    site.world.run(10 * SECOND)
+    assert versions(site) == [(2, 2), (2, 2), (2, 1)]
+    assert "node.toml on node-3 lacks the cluster version" in doctor_says(site)[0]
+    assert (site.told("finish-upgrade")[0], versions(site)) == (0, FINISHED)
+
+
+@pytest.mark.parametrize("last", sample(range(1, 10), [2, 4, 5]))
+def test_an_interrupted_command_can_be_run_again(site, last):
+    """It writes three files, and then pushes and reloads each. Its other steps write only its own records."""
+    labels = []
+
+    def interrupt(label):
+        if "node.toml" in label or label.startswith(("push", "POST")):
+            labels.append(label)
+            site.interrupted = len(labels) >= last
+
+    site.on_point = interrupt
+    assert site.told(FINISH)[0] == 130
+    site.on_point, site.interrupted = lambda label: None, False
+    assert [in_force for in_force, _ in versions(site)] == [1 if last < 5 else 2] * 3
+    assert (site.told(FINISH)[0], versions(site), site.holds(b"held")) == (0, FINISHED, True)
+
+
+def test_an_older_copy_of_the_directory_cannot_undo_it(site, tmp_path):
+    old = shutil.copytree(site.root, tmp_path / "old")
+    assert site.told(FINISH)[0] == 0
+    for command in ("config push", "config set limits.keys 5000"):
+        code, said = site.told(command, f"--config {old}")
+        assert (code, "ticketing config pull" in said, versions(site)) == (9, True, FINISHED)
+    pulled = shutil.copytree(old, tmp_path / "pulled")
+    assert site.told(f"config pull --yes --config {pulled}")[0] == 0
+    assert load_node(pulled / "node-2").settings.node.cluster_version == 2
+
+    assert site.told(f"config push --force --config {old}")[0] == 0
+    assert versions(site) == [(2, 1)] * 3
+    assert "lacks the cluster version" in doctor_says(site)[0]
+    assert (site.told(f"finish-upgrade --config {old}")[0], versions(site)) == (0, FINISHED)
+
+
+@pytest.mark.parametrize("finished", [False, True])
+def test_a_new_node_gets_the_version_of_the_others(site, finished):
+    if finished:
+        assert site.told(FINISH)[0] == 0
+    assert site.told("node replace --node 2 --host d --yes --no-wait")[0] == 0
+    assert load_node(site.remote / "d/node-2").settings.node.cluster_version == 1 + finished
+    code, said = site.told(FINISH)
+    assert (code, "replacement is unfinished" in said) == (9, True)
+
+
+@pytest.mark.parametrize("command", ["set cluster.cluster_version 2", "unset cluster.cluster_version"])
+def test_config_leaves_the_version_to_the_command(site, command):
+    before = files(site)
+    code, said = site.told("config", command)
+    assert (code, "ticketing finish-upgrade" in said, files(site)) == (2, True, before)
