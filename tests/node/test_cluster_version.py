@@ -6,7 +6,8 @@ tests/processes/procedures/test_finish_upgrade.py has the cases with real proces
 import msgspec
 import pytest
 
-from tests.node.fake_shell import formed
+from tests.node.bootstrap.steps import configure
+from tests.node.fake_shell import VirtualCluster, formed
 from tests.node.steps import hold, voter
 from ticketing.node.peers.framing import PeerKind
 from ticketing.units import MS, SECOND
@@ -116,4 +117,24 @@ def test_a_new_domain_takes_the_version_from_any_file():
     write_file(cluster.machines[2], 2)
     cluster.start()
     cluster.world.run(30 * SECOND)
+    assert (allows_weights(cluster), versions(cluster)) == (True, [2, 2, 2])
+
+
+@pytest.mark.parametrize(("with_file", "at_first"), [(0, True), (2, False)])
+def test_a_majority_that_recovers_shares_the_highest_version_with_the_absent_node(with_file, at_first):
+    cluster = VirtualCluster(cluster_version=1)
+    for machine in cluster.machines:
+        configure(machine, majority=True)
+    cluster.start()
+    write_file(cluster.machines[with_file], 2)
+    assert allows_weights(cluster)
+    for machine in cluster.machines:
+        machine.kill()
+    *back, absent = cluster.machines
+    for machine in back:
+        machine.start()
+    cluster.world.until(cluster.serving, 60 * SECOND)
+    assert allows_weights(cluster) == at_first
+    absent.start()
+    cluster.world.until(lambda: voter(absent))
     assert (allows_weights(cluster), versions(cluster)) == (True, [2, 2, 2])
