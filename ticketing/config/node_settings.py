@@ -17,19 +17,20 @@ from ticketing.inputs.files import with_plain_newlines
 from ticketing.inputs.problems import ConfigError, config_error
 
 _BY_HAND = "edit that node's node.toml, and run " + cmd.CONFIG_PUSH
+_NOT_ON_ALL = ", so it cannot be set on all nodes"
 _NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
-    ("node.place", "node.state", "listen.", "tls."): ("belongs to one node", _BY_HAND),
-    ("secrets.",): ("is a credential", "change it with " + cmd.TOKEN_ROTATE),
+    ("node.place", "node.state", "listen.", "tls."): ("belongs to one node" + _NOT_ON_ALL, _BY_HAND),
+    ("secrets.",): ("is a credential" + _NOT_ON_ALL, "change it with " + cmd.TOKEN_ROTATE),
     ("cluster.nodes", "cluster.generation"): (
-        "is part of the node list",
+        "is part of the node list" + _NOT_ON_ALL,
         "change it with " + cmd.RESIZE + " or " + cmd.NODE_REPLACE,
     ),
     ("cluster.cluster_version",): (
-        "ends the chance of a rollback and can only rise",
+        "can only rise, and only after a check that every node runs 2.0",
         "raise it with " + cmd.FINISH_UPGRADE,
     ),
 }
-"""The beginnings of the keys that cannot be set on all nodes alike, with the reason and the hint."""
+"""The beginnings of the keys that `config set` refuses, with the reason and the hint."""
 
 
 def parse_setting(node: LoadedNode, key: str, text: str | None) -> object:
@@ -43,7 +44,7 @@ def parse_setting(node: LoadedNode, key: str, text: str | None) -> object:
     """
     for beginnings, (reason, hint) in _NOT_SETTINGS.items():
         if key.startswith(beginnings):
-            raise config_error(f"{reason}, so it cannot be set on all nodes", key=key, hint=hint)
+            raise config_error(reason, key=key, hint=hint)
     current = settings_of(node.model)
     if key not in current:
         same_name = [each for each in current if each.partition(".")[2] == key]
