@@ -22,6 +22,10 @@ BUSY_WARNING = 0.7
 _RAISE_LIMIT = (
     "raise the open-file limit (LimitNOFILE, ulimit -n) to 65536; in a container, raise the container's too"
 )
+_COMPILE = (
+    "install a C compiler, and install ticketing again with TICKETING_COMPILE=1; for a container, build the image"
+    " without COMPILE=0 (see docs/operations/set-up.md#use-the-compiled-build)"
+)
 
 
 def detail_findings(leader: NodeStatus, replies: Sequence[Reply]) -> Iterator[Finding]:
@@ -94,6 +98,9 @@ def _process(name: str, status: NodeStatus, absent: set[str]) -> Iterator[Findin
         yield (warned if hint else passed)(
             "limits", name, f"descriptors for {limit} client connections", hint
         )
+    if process.compiled is False:
+        problem = "runs in pure Python, which needs more CPU time for a lock"
+        yield passed("build", name, problem, _COMPILE, predicate=True)
     if refused := status.counters.get("legacy_refused"):
         hint = "upgrade those clients; see docs/reference/clients.md"
         yield warned("versions", name, f"has refused {refused} legacy client sessions", hint, predicate=True)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ticketing.certificates import Periods, TlsFilesError
+from ticketing.native import is_compiled
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.node.shell import Shell
 from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
@@ -434,6 +435,7 @@ class Service:
         longest = self.shell.iterations.longest
         return ProcessStatus(
             pid=os.getpid(),
+            compiled=is_compiled(),
             client_connections=len(clients),
             client_connections_max=self._clients_max,
             clients_at_the_door=len(clients.admission),

@@ -230,7 +230,8 @@ def _page(found: list[Finding], *, show_all: bool) -> Page:
     # Equal findings about several nodes share a line, and findings with one remedy share that.
     subjects: dict[Finding, list[str]] = {}
     for finding in sorted(found, key=lambda finding: list(_TONES).index(finding.level)):
-        if finding.level != "ok" or (show_all and finding is not answer):
+        # A passed check with a remedy is a note.
+        if finding.level != "ok" or ((show_all or finding.remedy) and finding is not answer):
             subjects.setdefault(replace(finding, subject=""), []).append(finding.subject)
     for (level, hint), group in groupby(subjects, key=lambda finding: (finding.level, finding.remedy)):
         yield ""
