@@ -195,7 +195,7 @@ test("banners", () => {
       standalone: fields.standalone,
     };
     assert.deepEqual(
-      [domain ?? null, node ?? null, nonce],
+      [domain ?? null, node || null, nonce],
       [expected, fields.node_address, fields.nonce],
       name,
     );

@@ -16,8 +16,8 @@ export interface Banner {
   readonly leaderless: boolean;
   /** Absent until the node is a member. */
   readonly domain: Domain | undefined;
-  /** The address that the node advertises, which leader hints use. */
-  readonly node: string | undefined;
+  /** The address that the node advertises, which leader hints use. Empty only if it is not supported. */
+  readonly node: string;
   readonly nonce: string;
 }
 
@@ -42,11 +42,11 @@ export function parseBanner(line: string): Banner {
     domain = { text, firstToken: BigInt(digits), standalone: fields.includes("s") };
   }
   return {
-    supported: ["x", "w", "r", "i", "m", "f"].every((flag) => fields.includes(flag)),
+    supported: node !== undefined && ["x", "w", "r", "i", "m", "f"].every((flag) => fields.includes(flag)),
     weights: fields.includes("c"),
     leaderless: fields.includes("o"),
     domain,
-    node,
+    node: node ?? "",
     nonce,
   };
 }

@@ -113,14 +113,12 @@ export class Cluster {
   }
 
   leads(session: Session): boolean {
-    return this.#leader !== undefined && session.node === this.#leader;
+    return session.node === this.#leader;
   }
 
   /** A grant proves that its node leads, even if no node has said so yet. */
   granted(session: Session): void {
-    if (this.#leader === undefined && session.node !== undefined) {
-      this.#sessionEvents.namedLeader(session, session.node);
-    }
+    if (this.#leader === undefined) this.#sessionEvents.namedLeader(session, session.node);
   }
 
   /** A request sent at `sentAt` is overdue. Whatever broke its connection may have broken the node's others too. */
@@ -221,7 +219,7 @@ export class Cluster {
     }
     const session = new Session(connection, this.options.hello, this.#sessionEvents);
     this.#sessions.set(session, link);
-    if (session.node !== undefined) this.options.access.learn(session.node);
+    this.options.access.learn(session.node);
     this.#pool.failures.delete(link.address.text);
     this.options.telemetry.emit("session_opened", [], link.address.text);
     const old = link.attach(session);

@@ -94,7 +94,7 @@ export class Link {
     const old = this.session;
     this.session = session;
     const { node } = session;
-    if (node !== undefined && !this.nodes.includes(node)) this.nodes = [...this.nodes.slice(-1), node];
+    if (!this.nodes.includes(node)) this.nodes = [...this.nodes.slice(-1), node];
     if (old) this.#backoff.reset(); // It might have lasted, however short it was.
     return old;
   }

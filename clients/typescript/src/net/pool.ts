@@ -39,7 +39,7 @@ export class Pool {
   #graceFrom = now();
   #graceEnd = this.#graceFrom + SEARCH_MS;
   /** A planned change of leader. Only the old leader's own word begins one, so a crash fails a try-acquire no later. */
-  #handover: { readonly from: string | undefined; readonly at: number } | undefined;
+  #handover: { readonly from: string; readonly at: number } | undefined;
 
   constructor(
     private readonly access: Access,
@@ -104,7 +104,7 @@ export class Pool {
   }
 
   /** A leader has given up its leadership. In a rolling restart, the next may be the node that has just come back. */
-  startHandover(from: string | undefined, time: number): void {
+  startHandover(from: string, time: number): void {
     this.#handover = { from, at: time };
     for (const link of this.links) link.hurry();
   }

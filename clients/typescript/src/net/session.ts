@@ -62,7 +62,7 @@ export const CHECK_MS = 500;
 
 /** One authenticated connection. */
 export class Session {
-  readonly node: string | undefined;
+  readonly node: string;
   readonly domain: Domain | undefined;
   /** Whether the node had been without a leader for 2 s when the session opened. */
   readonly leaderless: boolean;

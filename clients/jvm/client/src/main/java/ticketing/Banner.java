@@ -56,7 +56,7 @@ record Banner(
       }
     }
     return new Banner(
-        fields.containsAll(List.of("x", "w", "r", "i", "m", "f")),
+        !node.isEmpty() && fields.containsAll(List.of("x", "w", "r", "i", "m", "f")),
         fields.contains("c"),
         fields.contains("o"),
         domain,
