@@ -75,8 +75,10 @@ record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicke
       }
       try (ResultSet rows = statement.executeQuery()) {
         for (String key : keys) {
-          // A row is missing if a trigger or a rule has dropped the write.
-          long mark = rows.next() ? rows.getLong(1) : 0;
+          if (!rows.next()) { // A trigger or a rule has dropped the write.
+            throw new StaleTokenException(key, token, 0);
+          }
+          long mark = rows.getLong(1);
           if (mark != token) {
             throw new StaleTokenException(key, token, mark);
           }
