@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from tests.sim.call_order import start_calls_together
 from tests.sim.history.calls import Call
+from tests.sim.large_waiter import send_a_large_call_into_a_stream
 from tests.sim.lost_clients import freeze_waiting_clients
 from tests.sim.world import MS, S, Violation
 from ticketing.node.leader.summaries import ReceivedSummary
 from ticketing.protocol.fields import SHARED
 
 KEY = b"queue"
+PERMITS = 4
 
 
 def change_leader_under_a_queue(scenario) -> None:
@@ -18,6 +20,8 @@ def change_leader_under_a_queue(scenario) -> None:
     # The fault phase may have left dead links and stale clock samples.
     world.run(world.now + 4 * S)
     freeze_waiting_clients(scenario, clients)
+    if scenario.swarm.weights:
+        send_a_large_call_into_a_stream(scenario, clients)
     if not _all_nodes_vote(scenario):
         return  # A late stop is in progress, so losing the leader too could lose the majority.
     limit = rng.choice((0, 0, 1))
@@ -92,13 +96,16 @@ def _depose(scenario, old, how: str) -> None:
 def _queue_on_a_key_with_room(scenario, clients) -> tuple[Call, list[Call]]:
     """Return a holder, and in order the calls that wait for it although all but the first would fit."""
     world, rng = scenario.world, scenario.world.rng
-    shared = rng.choice((0, SHARED))
-    outer = clients[0].start(Call((b"order",), shared, lease=30, hold_ns=None))
+    limit = rng.choice((0, SHARED, PERMITS, PERMITS) if scenario.swarm.weights else (0, SHARED))
+    outer = clients[0].start(Call((b"order",), limit, lease=30, hold_ns=None))
     unrelated = clients[1].start(Call((b"unrelated",), lease=30, hold_ns=None))
     scenario.until(lambda: outer.token and unrelated.token, 5 * S)
-    blocked = [Call((b"order",) if shared else (b"order", b"stock"), lease=30)]
+    if limit == PERMITS:
+        blocked = [Call((b"order",), limit, weight=PERMITS, lease=30)]
+    else:
+        blocked = [Call((b"order",) if limit else (b"order", b"stock"), lease=30)]
     blocked += [
-        Call(blocked[0].keys[-1:], shared, lease=30, holds=holds) for holds in ((), (unrelated.token,))
+        Call(blocked[0].keys[-1:], limit, lease=30, holds=holds) for holds in ((), (unrelated.token,))
     ]
     for call in blocked:
         rng.choice(clients).start(call)

@@ -15,20 +15,20 @@ def freeze_waiting_clients(scenario, clients) -> None:
     if world.chance(0.5):
         return
     healthy, *lost = clients
-    permits = rng.choice((0, 0, 1))
+    permits = rng.choice((0, 0, 3 if scenario.swarm.weights else 1))
 
     def start(client, **options) -> Call:
         keys, limit = rng.choice((((KEY,), 0), ((KEY,), 0), ((KEY,), SHARED), ((b"basket", KEY), 0)))
         if permits or options:
             keys, limit = (KEY,), permits
-        call = client.start(Call(keys, limit, **{"lease": LEASE, **options}))
+        call = client.start(Call(keys, limit, permits or 1, **{"lease": LEASE, **options}))
         world.run(world.now + 20 * MS)
         return call
 
     holder = rng.choice(clients)
     held = start(holder, hold_ns=None)
     scenario.until(lambda: held.token, 5 * S)
-    term = _serving_term(scenario)
+    term = serving_term(scenario)
     calls = [start(client) for client in (*lost, *rng.choices(clients, k=8))]
     last = start(healthy, hold_ns=None, lease=30)
     for client in lost:
@@ -45,7 +45,7 @@ def freeze_waiting_clients(scenario, clients) -> None:
     skipped = [call for call in calls if not call.outcome]
     healthy.release(last)
     scenario.until(lambda: all(call.outcome for call in (*calls, newcomer)), 2 * S)
-    if term is None or _serving_term(scenario) is not term:
+    if term is None or serving_term(scenario) is not term:
         return  # A late stop has changed the leader, which may add to the bound.
     if not in_time:
         raise Violation("lost clients cost one lease", f"{last} behind {len(lost)} frozen clients")
@@ -54,6 +54,7 @@ def freeze_waiting_clients(scenario, clients) -> None:
         raise Violation("a paused client keeps its position", f"{[*calls, newcomer]}")
 
 
-def _serving_term(scenario):
+def serving_term(scenario):
+    """Return an object that stands for the serving leader's term, or None."""
     leader = scenario.leader()
     return leader and leader.node.leadership.serving

@@ -33,6 +33,7 @@ from tests.sim.resumes import Resumes
 from tests.sim.shell import SLOW_NS, Disk
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS, Swarm
 from tests.sim.unhealed import Unhealed
+from tests.sim.upgrade import Upgrade
 from tests.sim.world import MS, WALL_START_NS, Clock, S, Violation, World
 from ticketing.node.membership.rejoin import START_OVER
 from ticketing.node.peers import links as peers
@@ -154,6 +155,7 @@ class Scenario:
         self.behaviour.follow(swarm.theme, world)
         self._init_disks()
         self.resumes = Resumes(self)
+        self.upgrade = Upgrade(self)
         for machine in self.machines.values():
             world.after(world.between(0, swarm.start_within_ns), lambda machine=machine: self.start(machine))  # type: ignore[misc]
         self.clients: list[Client] = []
@@ -282,6 +284,7 @@ class Scenario:
         client = kind(
             self.world, self.network, clock, self.history, self._client_addresses, name, self._next_session
         )
+        client.weights = self.swarm.weights
         self.lock_clients.append(client)
         return client
 
@@ -311,6 +314,7 @@ class Scenario:
             generation=nodes.generation,
             standalone=self.swarm.standalone,
             legacy_resend=self.swarm.legacy_resend,
+            cluster_version=self.upgrade.version_of(machine),
             operator_command=command,
             client_tokens=(SECRET,),
             named_tokens=((ScopedClient.secret, ScopedClient.rights),),
@@ -481,6 +485,8 @@ class Scenario:
     def run(self) -> None:
         """Run all phases and the final checks."""
         world, swarm = self.world, self.swarm
+        if swarm.upgrades:
+            self.upgrade.begin()
         if not swarm.at_once:
             self.until(self._progress.leader_serves, SERVES_WITHIN_NS)
         swarm.spared &= self._progress.leader_serves()
@@ -520,6 +526,7 @@ class Scenario:
         )
         self.invariants.final()
         self.invariants.never_proposed(self.history.requests)
+        self.upgrade.check(self.history.calls)
         self.history.check(rates_hold=self.swarm.rates_hold)
 
     def _can_fail_over(self) -> bool:
@@ -546,6 +553,7 @@ class Scenario:
         """Heal all machines except those that stay faulty."""
         self.healing = True
         self.world.say("world", "heal")
+        self.upgrade.finish()
         self.unhealed.choose()
         self.network.heal_all()
         self.network.usual = (100_000, 1 * MS)

@@ -19,6 +19,11 @@ SPARED_EVERY = 8
 RESUMING = (3, 5, 6)
 """Nodes save their state in the runs whose seed leaves one of these remainders by 7."""
 
+WEIGHTED = range(6)
+"""Calls have weights in the runs whose seed leaves one of these remainders by 11."""
+UPGRADING = range(2)
+"""With these remainders, the run also begins before the upgrade is finished."""
+
 LONGEST_PAUSE_NS = 8 * S
 SLEEPS_NS = (10 * S, 20 * S, 40 * S, 60 * S, 90 * S)
 """The durations of long pauses."""
@@ -142,6 +147,10 @@ class Swarm:
         """Nodes often rejoin while those clients hold their grants."""
         self.scoped_clients = choice((0, 0, 2)) if self.lock_clients else 0
         """Further `lock()` clients, which share a token with a scope and quotas."""
+        self.weights = world.seed % 11 in WEIGHTED
+        """Calls on a semaphore can ask for several permits."""
+        self.upgrades = bool(self.lock_clients) and world.seed % 11 in UPGRADING
+        """The cluster version that allows weights arrives during the faults."""
         resumes = world.seed % 7 in RESUMING
         self.resume_ns = choice((900, 900, 900, 2)) * S if resumes else 0
         """How long a saved state can be resumed."""

@@ -62,7 +62,8 @@ def _show_command(command: LockCommand) -> str:
             heir = f"{command.owner:x}" if command.owner else ""
             return f"{command.key.decode()}:{command.expect}>{heir}"
         case Grant():
-            return f"{b'+'.join(command.keys).decode()}/{command.limit}>{command.owner:x}"
+            weight = f"*{command.weight}" if command.weight > 1 else ""
+            return f"{b'+'.join(command.keys).decode()}{weight}/{command.limit}>{command.owner:x}"
         case Extend():
             return f"{command.key.decode()}:{command.expect}+{command.lease}s"
         case Cancel():

@@ -23,6 +23,7 @@ from ticketing.node.peers.handshake import (
 )
 from ticketing.node.peers.rollback_detection import Baseline, ReportedState
 from ticketing.raft import messages
+from ticketing.releases import FINISHED
 
 REJOINED_S = 60.0
 
@@ -53,7 +54,7 @@ async def impostor(
     """Return a peer that claims this identity, by default in the target's domain."""
     if not domain:
         domain = (await wait_status(target.node))["domain"].partition(".")[2]
-    facts = LinkIdentity("node-3", node_id, incarnation, domain, "", "", "0")
+    facts = LinkIdentity("node-3", node_id, incarnation, domain, "", "", "0", cluster_version=FINISHED)
     return Impostor(facts, ReportedState(term, None, 1 << 40))
 
 

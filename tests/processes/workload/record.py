@@ -60,7 +60,7 @@ class Line(msgspec.Struct, omit_defaults=True):
     keys: tuple[str, ...] = ()
     """The queues that a call joins: its key, all keys of its set, or its semaphore's name."""
     resources: tuple[str, ...] = ()
-    """What a grant makes exclusive: its key, all keys of its set, or its semaphore slot. Nothing for a reader."""
+    """What a grant makes exclusive: its key, all keys of its set, or its semaphore slots. Nothing for a reader."""
     wait: int = 0
     lease: int = 0
     token: int = 0

@@ -252,6 +252,7 @@ def test_a_line_that_was_cut_off_is_left_out(tmp_path: Path) -> None:
 
 
 SET, SLOT = ("seat-1", "seat-2"), ("pool-3/0",)
+WEIGHTED = ("pool-3/0", "pool-3/2")
 
 
 def mixed(*grants, retried=False):
@@ -261,7 +262,7 @@ def mixed(*grants, retried=False):
     """
     client = Events("c1-1")
     for n, (resources, token, start) in enumerate(grants):
-        method, keys = "lock_all", tuple(name.partition("/")[0] for name in resources)
+        method, keys = "lock_all", tuple(dict.fromkeys(name.partition("/")[0] for name in resources))
         if isinstance(resources, str):
             method, keys, resources = "reader", (resources,), ()
         client.say(n / 100, "asked", n, key=keys[0], keys=keys, method=method, wait=60, lease=10)
@@ -281,12 +282,20 @@ def test_disjoint_shared_or_consecutive_holds_pass():
         (SET[::-1], 5, 20),
         (SLOT, 6, 21),
     )
+    mixed((WEIGHTED, 1, 1), (("pool-3/1",), 2, 2))
     mixed((SET, 1, 1), ("seat-2", 2, 12), ("seat-2", 3, 11.5), (SET, 4, 23))
 
 
 @pytest.mark.parametrize(
     ("first", "second"),
-    [(SET, ("seat-2",)), (SET, ("seat-3", "seat-2")), (SLOT, SLOT), (SET, "seat-2"), ("seat-2", SET)],
+    [
+        (SET, ("seat-2",)),
+        (SET, ("seat-3", "seat-2")),
+        (SLOT, SLOT),
+        (WEIGHTED, ("pool-3/2",)),
+        (SET, "seat-2"),
+        ("seat-2", SET),
+    ],
 )
 @pytest.mark.parametrize(
     ("token", "start", "rule"), [(6, 2, "one holder|readers exclude"), (4, 20, "tokens rise")]
@@ -297,7 +306,14 @@ def test_conflicting_holds_fail(first, second, token, start, rule):
 
 
 @pytest.mark.parametrize(
-    ("first", "second"), [(SET, ("seat-2",)), (("seat-2",), SET), (SLOT, ("pool-3/1",)), (SET, "seat-2")]
+    ("first", "second"),
+    [
+        (SET, ("seat-2",)),
+        (("seat-2",), SET),
+        (SLOT, ("pool-3/1",)),
+        (WEIGHTED, ("pool-3/1",)),
+        (SET, "seat-2"),
+    ],
 )
 def test_a_later_call_may_overtake_only_a_retried_one(first, second):
     with pytest.raises(Violation, match="first come, first served"):

@@ -1,6 +1,6 @@
 """Workers that use the Python client and record every call.
 
-They acquire, extend, release, cancel, abandon and overstay locks, shared locks, key sets and semaphore permits, and
+They acquire, extend, release, cancel, abandon and overstay locks, shared locks, key sets and weighted permits, and
 make fenced writes. A `Profile` selects which of these they do.
 """
 
@@ -25,8 +25,10 @@ SEATS = tuple(f"seat-{number}" for number in range(16))
 """Keys that are taken both singly and in overlapping sets."""
 READ_SEATS = 2
 """Readers use only this many seats, so that they often meet."""
-POOLS = {"pool-1": 1, "pool-3": 3}
+POOLS = {"pool-1": 1, "pool-3": 3, "pool-6": 6}
 """Semaphore names and limits."""
+WEIGHTS = {"pool-6": (1, 1, 2, 3, 6)}
+"""The weights to draw from, for the semaphores that have any."""
 WRITE_SHARE = 0.35
 KEPT_LEASE_S = 250
 RELEASES_AT_ONCE = 100
@@ -70,6 +72,7 @@ class Target(NamedTuple):
 
     method: str
     keys: tuple[str, ...]
+    weight: int = 1
 
 
 class EpochWatcher(logging.Handler):
@@ -292,7 +295,8 @@ class Workload:
             write("refused", n=number, kind="cancelled")
             raise
         assert set(ticket.keys) == set(target.keys), (ticket, target)
-        assert ticket.slot in (range(POOLS[key]) if key in POOLS else (None,)), (ticket, target)
+        assert len(set(ticket.slots)) == (target.weight if key in POOLS else 0), (ticket, target)
+        assert all(slot < POOLS[key] for slot in ticket.slots), (ticket, target)
         resources = () if target.method == "reader" else _resources(ticket)
         write(
             "granted",
@@ -315,9 +319,11 @@ class Workload:
         options = {"wait": wait, "lease": lease, "min_work_budget": 0.05, "auto_extend": False}
         if target.method == "reader":
             return broker.lock(key, shared=True, on_retry=on_retry, **options).acquire()
-        arguments = {"lock": (key,), "lock_all": (target.keys,), "semaphore": (key, POOLS.get(key))}[
-            target.method
-        ]
+        if target.method == "semaphore":
+            return broker.semaphore(
+                key, POOLS[key], weight=target.weight, on_retry=on_retry, **options
+            ).acquire()
+        arguments = {"lock": (key,), "lock_all": (target.keys,)}[target.method]
         return getattr(broker, target.method)(*arguments, **options, on_retry=on_retry).acquire()
 
     async def _release(self, number: int, ticket: Ticket, tries: int = 2) -> bool | None:
@@ -360,15 +366,16 @@ def conservative_end(ticket: Ticket) -> int:
 
 
 def _resources(ticket: Ticket) -> tuple[str, ...]:
-    return tuple(ticket.keys) if ticket.slot is None else (f"{ticket.key}/{ticket.slot}",)
+    return tuple(f"{ticket.key}/{slot}" for slot in ticket.slots) or tuple(ticket.keys)
 
 
 def _mixed(rng: Random) -> Target:
-    method = rng.choices(("acquire", "lock", "lock_all", "semaphore", "reader"), (1, 2, 3, 5, 4))[0]
+    method = rng.choices(("acquire", "lock", "lock_all", "semaphore", "reader"), (1, 2, 3, 8, 4))[0]
     if method == "reader":
         return Target(method, (rng.choice(SEATS[:READ_SEATS]),))
     if method == "semaphore":
-        return Target(method, tuple(rng.choices(list(POOLS), (1, 6))))
+        (name,) = rng.choices(list(POOLS), (1, 6, 5))
+        return Target(method, (name,), rng.choice(WEIGHTS.get(name, (1,))))
     size = rng.choices((2, 4, len(SEATS)), (20, 8, 1))[0] if method == "lock_all" else 1
     return Target(method, tuple(rng.sample(SEATS, size)))
 

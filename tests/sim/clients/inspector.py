@@ -77,7 +77,7 @@ class Inspector:
         term = max(domain.leaders, default=0)
         self._open[ident] = Question(own.domain.domain_id, term, table.next_token, holders)
         version = self._versions.get(key, 0) if self._world.chance(0.3) else frames.AT_ONCE
-        self._network.send(end, frames.encode_inspect(ident, key, version))
+        self._network.send(end, frames.encode_inspect(ident, key, version, frames.READS_WEIGHTS))
 
     def _check(self, end: End, question: Question, info: KeyInfo) -> None:
         process, domain = end.other.host, self._scenario.invariants.domains[question.domain_id]
@@ -89,6 +89,8 @@ class Inspector:
             raise Violation(
                 "a deposed leader answers no inspection", f"{process.name} in term {question.term}"
             )
+        if info.in_use != sum(holder.weight for holder in info.holders):
+            raise Violation("an inspection adds up", f"{process.name}: {info}")
         for holder in info.holders:
             if holder.token < question.next_token and holder.token not in question.holders:
                 raise Violation("an inspection shows no ended grant", f"{process.name}: {info}")

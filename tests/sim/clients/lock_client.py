@@ -8,7 +8,7 @@ from tests.sim.clients.session import SECRET, TOP_BIT, Session
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
 from ticketing.protocol import frames
-from ticketing.protocol.fields import SHARED
+from ticketing.protocol.fields import SHARED, slots_in
 from ticketing.protocol.handshake import READY
 from ticketing.protocol.rights import FULL_RIGHTS
 
@@ -38,6 +38,8 @@ class LockClient:
         self.name = name
         self.pending: list[Attempt] = []
         self.generating = False
+        self.weights = False
+        """Whether `generate` asks for several permits."""
         self.patient = False
         """Whether it waits for a former leader's replies, as the libraries do for 2 s."""
         self._frozen = self._suspended = False
@@ -116,7 +118,12 @@ class LockClient:
 
     def _draw_call(self) -> Call:
         world, rng = self.world, self.world.rng
-        if world.chance(0.35):
+        if self.weights and world.chance(0.5):
+            call = Call((b"pool",), rng.choice((4, 4, 4, 4, 4, 4, 6, 6, 3, 0, SHARED)))
+            if call.permits:
+                call.other_limits = world.chance(0.8)
+                call.weight = rng.choice((1, 1, 2, 2, 3, call.limit))
+        elif not self.weights and world.chance(0.35):
             call = Call((b"pool",), rng.choice((2, 2, 2, 2, 2, 3, 3, 3, 1, 0, SHARED)))
             call.other_limits = bool(call.permits) and world.chance(0.6)
         elif world.chance(0.35):
@@ -155,8 +162,8 @@ class LockClient:
             times = attempt.first_us, now_ns // 1000
             # Older clients send no exact wait, and the oldest no options. The owner is random, so it decides.
             wait_ms = call.wait * 1000 - attempt.owner % 1000 if call.wait and attempt.owner % 3 else 0
-            options = frames.Options(call.other_limits, call.holds, "", wait_ms)
-            options = options if any(options) else None
+            options = frames.Options(call.other_limits, call.holds, "", wait_ms, call.weight)
+            options = None if options == frames.NO_OPTIONS else options
             out.append(
                 frames.encode_w(call.wait, call.lease, attempt.owner, call.keys, call.limit, *times, options)
             )
@@ -184,8 +191,9 @@ class LockClient:
             return
         self.pending.remove(attempt)
         call.outcome = opcode
-        if opcode in "GP":
-            call.slot, waited_ms = frames.split_permit(waited)
+        if opcode in "GPY":
+            slot, waited_ms = frames.split_permit(waited)
+            call.slots = {"G": (), "P": (slot,), "Y": slots_in(slot)}[opcode]
             call.token, call.from_ns = token, self.world.now
             call.until_ns = self.clock.true_ns(
                 attempt.sent_ns + (call.lease * S + waited_ms * MS) * 998 // 1000

@@ -16,6 +16,7 @@ class Call:
 
     keys: tuple[bytes, ...]
     limit: int = 0
+    weight: int = 1
     wait: int = 255
     lease: int = 1
     hold_ns: int | None = 0
@@ -26,7 +27,7 @@ class Call:
     attempts: int = 0
     outcome: str = ""
     token: int = 0
-    slot: int = 0
+    slots: tuple[int, ...] = ()
     from_ns: int = 0
     until_ns: int = 0
     """The release or the conservative lease end."""
@@ -57,10 +58,13 @@ def check_calls(history) -> None:
         if call.outcome in ("K", "J") and not _may_conflict(call, history.calls):
             raise Violation("K without a conflict", f"{call}")
         if call.token:
-            if call.slot >= max(call.limit, 1):
+            if len(set(call.slots)) != (call.weight if call.permits else 0):
+                raise Violation("a grant has one slot for each permit", f"{call}")
+            if any(slot >= call.limit for slot in call.slots):
                 raise Violation("slots stay below the limit", f"{call}")
             for key in call.keys:
                 by_key.setdefault(key, []).append(call)
+    calls_with_weights = [call for call in history.calls if call.weight > 1]
     for calls in by_key.values():
         if not history.apart:
             _check_limits(history, calls)
@@ -68,7 +72,7 @@ def check_calls(history) -> None:
             if first.token == second.token:
                 raise Violation("unique fencing tokens", f"{first} and {second}")
             if not history.apart or history.formed_after(first.token) == history.formed_after(second.token):
-                _check_pair(history, first, second)
+                _check_pair(history, first, second, calls_with_weights)
 
 
 def _check_rights(history) -> None:
@@ -96,24 +100,35 @@ def _may_conflict(call: Call, calls: list[Call]) -> bool:
 
 
 def _check_limits(history, calls: list[Call]) -> None:
-    """A semaphore never has more holders than the smallest of their limits."""
+    """The weights of a semaphore's holders never add up to more than the smallest of their limits."""
     holding: list[Call] = []
     for call in sorted((call for call in calls if call.permits), key=lambda call: call.from_ns):
         holding = [one for one in (*holding, call) if _end_ns(history, one) > call.from_ns]
-        if any(len(holding) > one.limit for one in holding):
+        used = sum(one.weight for one in holding)
+        if any(used > one.limit for one in holding):
             raise Violation("a semaphore keeps its limit", f"{holding}")
 
 
-def _check_pair(history, first: Call, second: Call) -> None:
+def _check_pair(history, first: Call, second: Call, calls_with_weights: list[Call]) -> None:
     """`first` has the lower fencing token, so it must have ended first unless both read, or have different slots."""
     end_ns = _end_ns(history, first)
     permits = first.permits and second.permits
-    may_overlap = first.slot != second.slot if permits else first.limit == second.limit == SHARED
+    may_overlap = (
+        set(first.slots).isdisjoint(second.slots) if permits else first.limit == second.limit == SHARED
+    )
     if not may_overlap and max(first.from_ns, second.from_ns) < end_ns:
         raise Violation("one holder", f"{first} and {second}")
     same_queue = first.session == second.session and first.attempts == second.attempts == 1
-    may_pass = first.holds and not first.permits
+    may_pass = first.holds and (not first.permits or _met_a_large_waiter(first, calls_with_weights))
     # The leader postpones such a try instead of refusing it. It is no waiter, so nothing queues behind it.
     may_be_postponed = second.behind_release and not second.wait
     if same_queue and not (may_pass or may_be_postponed) and second.began_ns < first.began_ns:
         raise Violation("first come, first served", f"{first} overtook {second}")
+
+
+def _met_a_large_waiter(call: Call, calls_with_weights: list[Call]) -> bool:
+    """Return whether a call for several permits may have been waiting when this one was granted."""
+    return any(
+        other.keys == call.keys and other.began_ns < call.from_ns and not 0 < other.token <= call.token
+        for other in calls_with_weights
+    )

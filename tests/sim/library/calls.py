@@ -49,7 +49,10 @@ class Call(calls.Call):
     def __repr__(self) -> str:
         keys = b"+".join(self.keys).decode()
         wait = "" if self.wait_ns is None else f" wait={self.wait_ns / S:g}"
-        text = f"{self.app.name} {self.kind} {keys}{wait} lease={self.lease} of {self.began_ns / S:.3f}"
+        weight = f" weight={self.weight}" if self.weight > 1 else ""
+        text = (
+            f"{self.app.name} {self.kind} {keys}{weight}{wait} lease={self.lease} of {self.began_ns / S:.3f}"
+        )
         if self.token:
             text += f", token {self.token} from {self.from_ns / S:.3f}, seen valid at {self.until_ns / S:.3f}"
         return text

@@ -40,11 +40,12 @@ class Holders:
     def entered(self, call: Call, ticket: Ticket) -> None:
         call.ticket = ticket
         call.token = ticket.token
-        call.slot = ticket.slot or 0
+        call.slots = ticket.slots
         call.from_ns = self._world.now
         call.stalled = call.began_ns < call.app.stalled_until_ns
         self._blocks[call] = None
         self._scenario.reached["grants"] += 1
+        self._scenario.reached["weighted grants"] += call.weight > 1
         if call.token <= call.highest_token:
             self._scenario.fail("tokens rise", f"{call} began after {call.highest_token} was seen")
         self.highest_token = max(self.highest_token, call.token)

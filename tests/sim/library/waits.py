@@ -28,7 +28,6 @@ EXPLANATION_NS = 100 * MS
 """A timeout asks the leader who holds the key."""
 COUNTED_NS = 200 * MS
 """A call that is this late appears in the trace and in the totals."""
-GRANTS = (frames.GRANTED_WAITED, frames.PERMIT)
 CONFIRMATIONS = (frames.RELEASED, frames.NOT_HELD)
 
 
@@ -246,7 +245,7 @@ class Waits:
         return self._world.now >= wait.call.began_ns + wait.call.wait_ns * 998 // 1000
 
     def _step_after_reply(self, wait: Wait, opcode: int) -> Step:
-        if opcode in GRANTS:
+        if opcode in frames.GRANT_HEADERS:
             return Step.GRANTED
         if opcode == frames.NOT_LEADING:
             return Step.UNSENT

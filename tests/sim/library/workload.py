@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 KEYS = ("app/a", "app/b", "app/c", "app/d", "app/e", "app/f")
 SEMAPHORE = "app/permits"
 PERMITS = 2
+WEIGHTED_PERMITS = 4
+"""The limit in runs with weights."""
 JOB = "app/job"
 JOB_HOLD_S = 4
 ELECTION = "app/leader"
@@ -195,11 +197,13 @@ class Workload:
             case "set":
                 keys, limit = tuple(rng.sample(KEYS, 2)), 0
             case "semaphore":
-                keys, limit = (SEMAPHORE,), PERMITS
+                keys, limit = (SEMAPHORE,), WEIGHTED_PERMITS if self._scenario.swarm.weights else PERMITS
             case _:
                 keys, limit = (unused_key or rng.choice(KEYS),), SHARED if kind == "shared" else 0
         lease_s = UNUSED_KEY_LEASE_S if unused_key else rng.choice(LEASES_S)
         call = self._new_call(kind, keys, rng.choice(WAITS_S), lease_s, limit=limit, blocking=blocking)
+        if limit == WEIGHTED_PERMITS:
+            call.weight = rng.randint(1, limit)
         call.stops_on_loss = not blocking and self._world.chance(0.3)
         call.confirms = self._world.chance(0.8)
         return call
@@ -219,7 +223,7 @@ class Workload:
         if call.kind == "set":
             return self._broker.lock_all(keys, **options)
         if call.kind == "semaphore":
-            return self._broker.semaphore(*keys, PERMITS, **options)
+            return self._broker.semaphore(*keys, call.limit, weight=call.weight, **options)
         return self._broker.lock(*keys, shared=call.kind == "shared", **options)
 
     def _check_reported(self, call: Call) -> None:

@@ -1,0 +1,63 @@
+"""Some runs begin with an unfinished upgrade, and raise the cluster version in the middle of their faults."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from tests.sim.world import MS, Violation
+from ticketing.releases import FINISHED
+
+if TYPE_CHECKING:
+    from tests.sim.history.calls import Call
+    from tests.sim.scenario import Machine, Scenario
+
+UNFINISHED = 1
+
+
+class Upgrade:
+    """Plays `ticketing finish-upgrade`, which edits one `node.toml` after another and can be interrupted."""
+
+    def __init__(self, scenario: Scenario) -> None:
+        self._scenario = scenario
+        self._world = scenario.world
+        self._unfinished: list[Machine] = []
+        self._finished_ns = -1
+
+    def version_of(self, machine: Machine) -> int:
+        """Return the cluster version in a machine's `node.toml`."""
+        return UNFINISHED if machine in self._unfinished else FINISHED
+
+    def begin(self) -> None:
+        """Call this before any process starts."""
+        world = self._world
+        self._unfinished = list(self._scenario.machines.values())
+        at_ns = world.between(0, self._scenario.swarm.phase_ns)
+        for machine in world.rng.sample(self._unfinished, world.rng.randint(1, len(self._unfinished))):
+            at_ns += world.between(0, 500 * MS)
+            world.after(at_ns, lambda machine=machine: self._finish(machine))
+
+    def finish(self) -> None:
+        """Run the command again, to its end."""
+        for machine in list(self._unfinished):
+            self._finish(machine)
+
+    def _finish(self, machine: Machine) -> None:
+        if machine not in self._unfinished:
+            return
+        self._unfinished.remove(machine)
+        self._finished_ns = self._world.now
+        self._world.say(machine.name, "finish-upgrade")
+        if (process := machine.process) is not None and process.alive:
+            process.call(lambda: self._reload(process.node))
+
+    def _reload(self, node) -> None:
+        node.reload(replace(node.settings, cluster_version=FINISHED))
+        self._finished_ns = self._world.now
+
+    def check(self, calls: list[Call]) -> None:
+        """Only a weighted call gets `U`, and only if it began before the last node had read its new version."""
+        for call in calls:
+            if call.outcome == "U" and (call.weight == 1 or call.began_ns > self._finished_ns):
+                raise Violation("a finished upgrade allows weights", f"{call}")
