@@ -4,7 +4,7 @@
 def take(harness, client, owner, keys=b"k", **options):
     """Acquire, expect only this grant, and return its fencing token."""
     harness.want(client, owner, keys, **options)
-    assert replies(harness, client) in ([f"G{owner}"], [f"P{owner}"])
+    assert replies(harness, client) in ([f"G{owner}"], [f"P{owner}"], [f"Y{owner}"])
     return harness.table.next_token - 1
 
 

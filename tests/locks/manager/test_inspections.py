@@ -178,3 +178,18 @@ def test_step_down_refuses_every_open_request_and_keeps_the_session(harness, wat
     ask(harness, watcher)
     harness.lock_manager.step_down(harness.now)
     assert (harness.take_replies(watcher), harness.lock_manager.stranded) == (["V1"] * 3, [])
+
+
+def test_weights_appear_only_if_the_request_asks_for_them(harness, client, watcher):
+    plain, weighted = take(harness, client, 1, limit=8), take(harness, client, 2, limit=8, weight=3)
+
+    def seen(token):
+        info = inspect(harness, watcher, token=token)
+        return info.in_use, [(holder.slot, holder.weight, holder.mask) for holder in info.holders]
+
+    assert seen(frames.READS_WEIGHTS) == (4, [(0, 1, 0), (1, 3, 0)])
+    assert seen(frames.READS_WEIGHTS + weighted) == (4, [(1, 3, 0b1110)])
+    assert seen(frames.READS_WEIGHTS + plain) == (4, [(0, 1, 0)])
+    assert seen(0) == (2, [(0, 1, 0), (1, 1, 0)])
+    assert seen(plain) == (2, [(0, 1, 0)])
+    assert seen(weighted) == (2, []), "an old library could adopt the grant, and fence only one slot"
