@@ -189,18 +189,23 @@ def test_follower_announces_w_and_rejects_it_with_the_first_key() -> None:
     assert (reply[2], reply[4], client.closed) == (OWNER + 1, b"b", False)
 
 
-@pytest.mark.parametrize(("keys", "limit"), [([b"a"], 0), ([b"a", b"b"], 0), ([b"a"], 2)])
-def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, limit) -> None:
+@pytest.mark.parametrize(
+    ("keys", "limit", "weight"), [([b"a"], 0, 1), ([b"a", b"b"], 0, 1), ([b"a"], 2, 1), ([b"a"], 2, 2)]
+)
+def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, limit, weight) -> None:
     cluster = formed()
     cluster.world.run(SECOND)
     client, node = cluster.connect(cluster.leader), cluster.leader.up
-    opcode, token, *_ = cluster.request(client, frames.encode_w(9, 9, OWNER + 1, keys, limit, 0, 0), b"GP")
+    request = frames.encode_w(9, 9, OWNER + 1, keys, limit, 0, 0, frames.Options(weight=weight))
+    opcode, token, *_ = cluster.request(client, request, b"GPY")
 
     def queue_grant(token):
-        permit = frames.encode_permit(token, OWNER + 1, 0, 0, b"a")
-        node.clients.output.append(
-            client.session, permit if limit else frames.encode_granted_waited(token, OWNER + 1, 0, b"a")
-        )
+        grants = {
+            frames.GRANTED_WAITED: frames.encode_granted_waited(token, OWNER + 1, 0, b"a"),
+            frames.PERMIT: frames.encode_permit(token, OWNER + 1, 0, 0, b"a"),
+            frames.PERMITS: frames.encode_permits(token, OWNER + 1, 0b11, 0, b"a"),
+        }
+        node.clients.output.append(client.session, grants[opcode])
 
     queue_grant(token)
     queue_grant(token - 1)
