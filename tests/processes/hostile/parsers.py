@@ -231,10 +231,12 @@ def _examples() -> dict[str, list[bytes]]:
             frames.encode_q(5, 5, 1 << 63, b"key"),
             frames.encode_release(5, b"key") + frames.encode_cancel(1 << 63, b"key") + b"\n",
             frames.encode_extend(5, 250, b"key") + frames.encode_hello(b"who"),
+            frames.encode_w(5, 5, 1 << 63, [b"key"], 8, 0, 0, frames.Options(weight=3)),
         ],
         "replies": [
             frames.encode_granted(5, 1 << 63, b"key") + frames.encode_leader("127.0.0.1:5225"),
             frames.encode_granted_waited(5, 1 << 63, 7, b"key") + frames.encode_error("bad_frame"),
+            frames.encode_permits(5, 1 << 63, 0x23, 7, b"key"),
         ],
         "client_answers": [digest("token", NONCE), digest("wrong", NONCE) + b"rest"],
         "server_lines": [build_banner(Banner(NONCE, extended=True)) + b"L127.0.0.1:5225\n"],
