@@ -40,4 +40,5 @@ def test_no_seed_violates_a_check(seeds):
     output = simulate("--seeds", seeds)
     # A run in which nothing happens violates nothing.
     assert count("grants", output) > 50 * count("seeds", output)
-    assert all(count(label, output) for label in ("cancellations", "settled keys", "errors in outages"))
+    labels = "cancellations", "settled keys", "errors in outages", "weighted grants"
+    assert all(count(label, output) for label in labels)
