@@ -56,9 +56,7 @@ TEMPORARY = (TicketErrorKind.BUSY, TicketErrorKind.INDETERMINATE, TicketErrorKin
 """Besides an outage, the failures that asking again can cure."""
 _OUTAGE_ADVICE = "retry later, and check " + cmd.STATUS
 _TOO_OLD = "the leader does not support this request; upgrade all nodes"
-_NO_WEIGHTS = (
-    "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"
-)
+_NO_WEIGHTS = "weights need a finished upgrade to 2.0: upgrade every node, then run " + cmd.FINISH_UPGRADE
 
 
 def unusable_grant(dispatcher: Dispatcher, request: Acquire, left_ns: int) -> TicketError:
