@@ -8,14 +8,7 @@ RUN python -m venv /opt/ticketing && \
     /opt/ticketing/bin/pip wheel --no-cache-dir --no-deps --wheel-dir /opt/pinned --requirement /src/constraints.txt
 ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/opt/pinned PIP_NO_CACHE_DIR=1
 COPY . /src
-# mypyc reads the dependencies' types, so it cannot run in an isolated build environment.
-RUN if [ "$COMPILE" = 0 ]; then /opt/ticketing/bin/pip install /src; else \
-        python -m venv /opt/build && \
-        /opt/build/bin/pip install --no-compile /opt/pinned/*.whl && \
-        TICKETING_COMPILE=1 /opt/build/bin/pip wheel --no-build-isolation --no-deps --wheel-dir /opt/wheels /src && \
-        /opt/ticketing/bin/pip install /opt/wheels/*.whl && \
-        /opt/ticketing/bin/ticketing --version | grep -F "(compiled)"; \
-    fi
+RUN TICKETING_COMPILE=$([ "$COMPILE" = 0 ] && echo 0 || echo all) /opt/ticketing/bin/pip install /src
 
 FROM python:3.15-slim
 COPY --from=build /opt/ticketing /opt/ticketing

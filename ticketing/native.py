@@ -1,4 +1,4 @@
-"""Support for the optional mypyc build (CONTRIBUTING.md)."""
+"""Support for the mypyc build (CONTRIBUTING.md)."""
 
 from __future__ import annotations
 

@@ -51,10 +51,12 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> str:
 
 
 def build_python_distribution(project: Path, dist: Path) -> None:
-    """Build a source distribution, and a wheel from that. Raise `BuildError` on a warning."""
+    """Build a source distribution, and a pure wheel from that. Raise `BuildError` on a warning."""
     command = (*UV, "build", "--no-create-gitignore", "--python", sys.executable, "--out-dir", dist)
     # setuptools announces deprecations as Python warnings, and logs its other warnings.
-    output = run(*command, cwd=project, PYTHONWARNINGS="default", PYTHONDONTWRITEBYTECODE="")
+    output = run(
+        *command, cwd=project, PYTHONWARNINGS="default", PYTHONDONTWRITEBYTECODE="", TICKETING_COMPILE="0"
+    )
     if re.search(r"(?im)^warning\b|warning: ", output):
         raise BuildError(f"{output}\nthe build printed a warning; fix it before it becomes an error")
 

@@ -20,6 +20,8 @@ from tests.support.source_tree import PROJECT, copy_sources
 
 ALTERNATE_SCREEN = b"\x1b[?1049h"
 TIMEOUT_S = 300
+INSTALL_TIMEOUT_S = 900
+"""An install compiles the node, beside other tests."""
 
 
 def code_blocks(page):
@@ -73,14 +75,14 @@ class NewUser:
     def install(self, script):
         """Run the install commands in the checkout, then delete it, so only the installed wheel can be used."""
         with shared_network():
-            self.type(f"cd checkout\n{script}")
+            self.type(f"cd checkout\n{script}", within_s=INSTALL_TIMEOUT_S)
         shutil.rmtree(self.home / "checkout")
 
-    def type(self, script):
-        return type_on_terminal(script, cwd=self.home, env=self.environment, **unprivileged())
+    def type(self, script, within_s=TIMEOUT_S):
+        return type_on_terminal(script, within_s, cwd=self.home, env=self.environment, **unprivileged())
 
 
-def type_on_terminal(script, **popen):
+def type_on_terminal(script, within_s=TIMEOUT_S, **popen):
     """Run commands on a terminal and return the output. Quit the dashboard once it shows a follower."""
     terminal, child_side = pty.openpty()
     termios.tcsetwinsize(terminal, (40, 140))
@@ -91,7 +93,7 @@ def type_on_terminal(script, **popen):
         **streams,
         **popen,
     )
-    output, quit_sent, deadline = b"", False, time.monotonic() + TIMEOUT_S
+    output, quit_sent, deadline = b"", False, time.monotonic() + within_s
     try:
         while time.monotonic() < deadline:
             exited = shell.poll() is not None

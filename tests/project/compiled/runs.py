@@ -37,7 +37,7 @@ def is_current(tree: Path) -> bool:
     return all(
         (tree / source).is_file() and (tree / source).read_bytes() == (PROJECT / source).read_bytes()
         for source in sources
-    ) and all((tree / module).with_suffix(suffix).exists() for module in modules())
+    ) and all((tree / module).with_suffix(suffix).exists() for module in modules("hot"))
 
 
 class Runs:

@@ -61,6 +61,21 @@ def test_getting_started(user):
     follow_getting_started(user.type)
 
 
+def test_the_install_is_compiled_and_refuses_another_versions_sources(user):
+    if not shutil.which("gcc", path=user.environment["PATH"]):
+        missing("this test needs gcc")
+    assert "(compiled)" in user.type("ticketing --version")
+    (source,) = user.home.glob(".venvs/ticketing/lib/*/site-packages/ticketing/protocol/fields.py")
+    original = source.read_text()
+    source.write_text('"""Another version, which has no check of its own."""')
+    try:
+        output = user.type("python -c 'from ticketing import TicketBroker' || echo exit $?")
+    finally:
+        source.write_text(original)
+    assert "built from other sources" in output
+    assert "exit 1" in output
+
+
 def test_help_and_usage_errors(user):
     assert "acquire" in user.type("ticketing --help; ticketing node start -h; ticketing completion bash")
     assert "exit 2" in user.type("ticketing status --no-such-flag || echo exit $?")
