@@ -24,6 +24,7 @@ class FakeTicket:
     key = "a/key"
     keys = (key,)
     slot = None
+    slots = ()
     token = 1_850_000_000_000_000
     domain = "1850000000000000.00112233445566ff"
 

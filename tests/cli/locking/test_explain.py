@@ -72,5 +72,7 @@ def test_timeout_counts_as_a_held_key_only_if_another_client_explains_it(
     fake_admin, holders, waiting, asked, quiet
 ):
     request = LockRequest(("k",), 4, 30, 0, quiet=True)._replace(**asked)
-    failure = _not_acquired(access(), request, KeyState("k", holders, len(holders), waiting, None, 1))
+    failure = _not_acquired(
+        access(), request, KeyState("k", holders, len(holders), waiting, None, 1, len(holders))
+    )
     assert (failure.code, failure.quiet) == (ExitCode.NOT_ACQUIRED if quiet else ExitCode.BUSY, quiet)
