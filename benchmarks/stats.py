@@ -1,116 +1,181 @@
-"""Print the CPU time and memory of `ticketing locks stats` for one node's history, without a cluster.
-
-The node's part reads and encodes the pages. The command's part decodes each page three times, as for three nodes.
-"""
+"""Print the CPU time and memory of `ticketing locks stats` on three nodes with a full history."""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import resource
+import json
+import os
+import shutil
+import statistics
+import subprocess
 import tempfile
 import time
+from collections import defaultdict
 from contextlib import closing
+from itertools import batched
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
-from urllib.parse import parse_qsl, urlsplit
+from random import Random
+from typing import Any, NamedTuple
 
-import msgspec
-
-from tests.server.history.sale import START_MS, batches
-from ticketing.admin.usage.figures import Timeline, figures_of
-from ticketing.admin.usage.groups import Groups
-from ticketing.admin.usage.reading import read_usage
-from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import Batch
+from benchmarks.systems.processes import cpu_ns
+from tests.server.history.sale import FIRST_TOKEN, START_MS, batches
+from tests.support.cluster import COMMAND, Cluster, environment
+from ticketing.config.edit import set_values
+from ticketing.locks.table.record import Ended, WeightedRecord
+from ticketing.locks.token_names import holder_label
+from ticketing.node.admin.recorder import Batch, Columns
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.database import HistoryDatabase
-from ticketing.server.history.store import HistoryStore
-from ticketing.server.settings import HistorySettings
+from ticketing.server.history.files import FILE, FOLDER
+from ticketing.units import MS, SECOND
 
 KEY_GRANTS = 100_000
-BURST, SPREAD = b"burst", b"spread"
-"""The grants of the first key follow each other, and those of the second lie evenly among all others."""
+SPANS_PER_S = 3
+ROUNDS = 5
+BURST, SPREAD, POOL = b"burst", b"spread", b"pool"
+"""The grants of the first key follow each other. Those of the others lie at random among all grants.
+
+The last is a semaphore with weights, client tokens and holds of some seconds, so its ends come late in small blocks.
+"""
 
 
-def fill(store: HistoryStore, grants: int) -> int:
-    """Write copies of one span of typical grants, each with keys of its own. Return the time of the newest grant."""
-    first = next(batches(3 * SPAN_TOKENS))
-    store.write([Batch("", START_MS, "", START_MS)], START_MS)
-    store.close()
-    template = next(columns for columns in first.columns() if len(columns[0]) == SPAN_TOKENS)
-    tokens, keys, labels, leases, starts, ends, outcomes, next_tokens, details, _, limits = template
-    spans, every = grants // SPAN_TOKENS, grants // KEY_GRANTS
-    with closing(HistoryDatabase(store.path)) as database, database.db:
-        for span in range(spans):
-            offset, later_ms, mark = span * SPAN_TOKENS, span * 333, b"%05d" % span
-            own, waits = [mark + key[5:] for key in keys], [0] * SPAN_TOKENS
-            chosen = [(SPREAD, at) for at in range(-offset % every, SPAN_TOKENS, every)]
-            if 0 <= span - spans // 2 <= KEY_GRANTS // SPAN_TOKENS:
-                chosen = [(BURST, at) for at in range(SPAN_TOKENS)]
-            for key, at in chosen:
-                own[at], waits[at] = key, (offset + at) * 7_919 % 60_000
-            numbers = [[each + offset for each in column] for column in (tokens, next_tokens)]
-            times = [[each + later_ms for each in column] for column in (starts, ends)]
-            columns = [numbers[0], own, labels, leases, *times, outcomes, numbers[1], details, waits, limits]
-            database.blocks.add([columns])
-    return START_MS + spans * 333 + 1_000
+class Filler:
+    """Writes copies of one span of typical grants, because to make each grant anew would take many minutes."""
+
+    def __init__(self, grants: int, keys: int) -> None:
+        self._spans, self._draw = grants // SPAN_TOKENS, Random(1)
+        self._keys = [b"stock/event-2026/item-%07d" % number for number in range(keys)]
+        first = next(batches(SPANS_PER_S * SPAN_TOKENS))
+        self._template = next(columns for columns in first.columns() if len(columns[0]) == SPAN_TOKENS)
+        self._start_ms = time.time_ns() // MS - 1_000 * (self._spans // SPANS_PER_S + 60)
+        self._pool_ends: defaultdict[int, list[Ended]] = defaultdict(list)
+        self._share = KEY_GRANTS / grants
+
+    def fill(self, path: Path) -> None:
+        with closing(HistoryDatabase(path)) as database:
+            for second, spans in enumerate(batched(range(self._spans), SPANS_PER_S, strict=False)):
+                from_ms = self._start_ms + 1_000 * second
+                batch = Batch(
+                    str(second), from_ms, str(second + 1), from_ms + 1_000, reached_ms=from_ms + 1_000
+                )
+                groups = [self._span(span, batch) for span in spans]
+                batch.ends = self._pool_ends.pop(second, [])
+                database.write(batch)
+                with database.db:
+                    database.blocks.add(groups)
+            database.mark_stop()
+
+    def _span(self, span: int, batch: Batch) -> Columns:
+        """Return a span's quick grants, and add those of the pool to the batch."""
+        tokens, keys, labels, leases, starts, ends, outcomes, next_tokens, details, _, limits = self._template
+        draw, offset = self._draw, FIRST_TOKEN + span * SPAN_TOKENS - min(tokens)
+        later_ms, mark = self._start_ms + span * 1_000 // SPANS_PER_S - START_MS, b"%05d" % span
+        tokens, next_tokens = ([each + offset for each in column] for column in (tokens, next_tokens))
+        starts, ends = ([each + later_ms for each in column] for column in (starts, ends))
+        own = draw.choices(self._keys, k=SPAN_TOKENS) if self._keys else [mark + key[5:] for key in keys]
+        waits = [0] * SPAN_TOKENS
+        if 0 <= span - self._spans // 2 <= KEY_GRANTS // SPAN_TOKENS:
+            own, waits = [BURST] * SPAN_TOKENS, draw.choices(range(60_000), k=SPAN_TOKENS)
+        chosen = draw.sample(range(SPAN_TOKENS), 2 * draw.binomialvariate(SPAN_TOKENS, self._share))
+        for at in chosen[::2]:
+            own[at], waits[at] = SPREAD, draw.randrange(60_000)
+        columns = [tokens, own, labels, leases, starts, ends, outcomes, next_tokens, details, waits, limits]
+        lists = [list(column) for column in columns]
+        for at in sorted(chosen[1::2], reverse=True):
+            self._add_permit(tokens[at], starts[at], batch)
+            for column in lists:
+                del column[at]
+        return [*lists]
+
+    def _add_permit(self, token: int, start_ms: int, batch: Batch) -> None:
+        draw = self._draw
+        label, hold_ms = holder_label("train", draw.choice(["ml", "web"])), draw.randrange(1_000, 3_000)
+        held = WeightedRecord(POOL, token, 0, 1, label, 30, start_ms, 0, draw.randrange(60_000))
+        held.weight = draw.choice([2, 3, 4])
+        held.keys, held.limit, held.slot, held.mask = (POOL,), 200, 0, (1 << held.weight) - 1
+        batch.running.append(held)
+        next_token, end_ms = token + hold_ms * SPANS_PER_S * SPAN_TOKENS // 1_000, start_ms + hold_ms
+        ended = Ended(held, 0, next_token, end_ms, expired=False, by="")
+        self._pool_ends[(end_ms - self._start_ms) // 1_000].append(ended)
 
 
-class Nodes:
-    """Stands for the admin client of three nodes with the same history."""
+class Cost(NamedTuple):
+    """What one command took, and the rows that it printed."""
 
-    access = SimpleNamespace(nodes=[(name, name) for name in "abc"])
-
-    def __init__(self, store: HistoryStore, search: Search, now_ms: int) -> None:
-        self._store, self._search, self._now_ms = store, search, now_ms
-        self._page = -1, b""
-        self.cpu_s = 0.0
-
-    async def call(self, _address: str, _method: str, path: str, **_: object) -> Any:
-        if "/usage" not in path:
-            return {}
-        after = int(dict(parse_qsl(urlsplit(path).query)).get("after", 0))
-        if after != self._page[0]:
-            before_s = time.process_time()
-            self._page = after, msgspec.json.encode(self._store.usage(self._search, after, self._now_ms))
-            self.cpu_s += time.process_time() - before_s
-        return msgspec.json.decode(self._page[1])
+    nodes_s: float
+    """The three nodes together."""
+    command_s: float
+    command_mib: float
+    rows: list[dict[str, Any]]
 
 
-def measure(store: HistoryStore, key: bytes, now_ms: int) -> None:
-    nodes: Any = Nodes(store, Search(key=key), now_ms)
-    before_s, keys, grants = time.process_time(), 0, 0
-    with Groups() as groups:
-        window = asyncio.run(read_usage(nodes, {}, groups, now_ms, lambda *_: None)).window
-        for name, chunks in groups:
-            row = figures_of(name, chunks, window, whole_key=True, timeline=Timeline(window) if key else None)
-            keys, grants = keys + 1, grants + row.grants
-    command_s = time.process_time() - before_s - nodes.cpu_s
-    peak_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
-    print(
-        f"{key.decode() or 'all'}, {grants:,} grants, {keys:,} keys: {nodes.cpu_s:.2f} s of CPU in a node,"
-        f" {command_s:.2f} s in the command; this process has used at most {peak_mib:.0f} MiB",
-        flush=True,
-    )
+def cost_of(cluster: Cluster, *words: str) -> Cost:
+    pids = [node.pid for node in cluster.nodes]
+    before_ns = cpu_ns(pids)
+    line = (*COMMAND, "locks", "stats", *words, "--json", "--limit", "1", "--allow-gaps", "--config", ".")
+    with tempfile.TemporaryFile() as errors:
+        process = subprocess.Popen(
+            line, cwd=cluster.folder, env=environment(), stdout=subprocess.PIPE, stderr=errors
+        )
+        with process:
+            assert process.stdout is not None
+            output = process.stdout.read()
+            _, status, usage = os.wait4(process.pid, 0)
+        if status:
+            errors.seek(0)
+            raise SystemExit(errors.read().decode())
+    nodes_s = (cpu_ns(pids) - before_ns) / SECOND
+    return Cost(nodes_s, usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1_024, json.loads(output)["rows"])
+
+
+def shown(values_s: list[float]) -> str:
+    return f"{statistics.median(values_s):.2f} s ({min(values_s):.2f} to {max(values_s):.2f})"
+
+
+def measure(cluster: Cluster, selections: list[list[str]], rounds: int) -> None:
+    costs = defaultdict(list)
+    for _ in range(rounds):
+        for words in selections:
+            costs[" ".join(words) or "all keys"].append(cost_of(cluster, *words))
+    for title, found in costs.items():
+        print(
+            f"{title}: {sum(row['grants'] for row in found[0].rows):,} grants in the first row,"
+            f" each node {shown([each.nodes_s / len(cluster.nodes) for each in found])},"
+            f" the command {shown([each.command_s for each in found])}"
+            f" in {max(each.command_mib for each in found):.0f} MiB,"
+            f" together {shown([each.nodes_s + each.command_s for each in found])}",
+            flush=True,
+        )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--grants", type=int, default=20_000_000, help="the size of the history")
-    parser.add_argument("--all-keys", action="store_true", help="also compute the row of every key")
+    parser.add_argument("--grants", type=int, default=19_000_000, help="the size of the history")
+    parser.add_argument("--keys", type=int, default=0, help="the other grants repeat this many keys")
+    parser.add_argument("--all-keys", action="store_true", help="compute the row of every key instead")
+    parser.add_argument("--file", type=Path, help="keep the history in this file, and reuse it if it exists")
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        closing(HistoryStore(Path(folder), HistorySettings())) as store,
-    ):
-        now_ms = fill(store, options.grants)
-        print(f"The file has {store.path.stat().st_size >> 20} MiB.")
-        measure(store, BURST, now_ms)
-        measure(store, SPREAD, now_ms)
-        if options.all_keys:
-            measure(store, b"", now_ms)
+    with tempfile.TemporaryDirectory() as folder:
+        path = options.file or Path(folder, FILE)
+        if not path.exists():
+            Filler(options.grants, options.keys).fill(path)
+        print(f"The file has {path.stat().st_size >> 20} MiB.", flush=True)
+        cluster = Cluster(Path(folder, "cluster"))
+        for node in cluster.nodes:
+            set_values(node.config, {"history.max_mib": 4_096})  # The nodes must not delete any of it.
+            (node.folder / "state" / FOLDER).mkdir(mode=0o700, parents=True)
+            shutil.copy(path, node.folder / "state" / FOLDER / FILE)
+        try:
+            cluster.start()
+            asyncio.run(cluster.wait_healthy(120))
+            if options.all_keys:
+                measure(cluster, [[]], 1)
+            else:
+                keys = [[key.decode()] for key in (b"absent", BURST, SPREAD, POOL)]
+                measure(cluster, [*keys, [POOL.decode(), "--what-if-limit", "300"]], ROUNDS)
+        finally:
+            cluster.end()
 
 
 if __name__ == "__main__":

@@ -35,7 +35,7 @@ def served(calls, limit):
         arrived, hold, permits = waiting[0]
         if arrived <= now and sum(use.weight for use in uses if use.last_ms > now) + permits <= limit:
             uses.append(
-                Use(str(len(uses)), "k", None, now, now + hold, True, now - arrived, limit, False, permits)
+                Use(len(uses), "k", None, now, now + hold, True, now - arrived, limit, False, permits)
             )
             del waiting[0]
         else:
@@ -81,12 +81,12 @@ def test_replay_gives_the_waits_of_a_queue_with_that_limit(limit):
 
 def test_replay_refuses_readers():
     with pytest.raises(CannotReplayError):
-        Replay(Window(0, 9), 4).add([Use("1", "k", None, 1, 2, shared=True)])
+        Replay(Window(0, 9), 4).add([Use(1, "k", None, 1, 2, shared=True)])
 
 
 def test_unknown_waits_limits_and_ends_are_left_out():
-    old = Use("1", "k", None, 0, 40, limit=None)
-    running = Use("2", "k", None, 50, 75, ended=False, waited_ms=7)
+    old = Use(1, "k", None, 0, 40, limit=None)
+    running = Use(2, "k", None, 50, 75, ended=False, waited_ms=7)
     found = key_figures([old, running], Window(0, 100))
     assert (found.unknown_waits, found.wait.total_ms, found.hold.total_ms, found.full_share) == (
         1,
@@ -111,7 +111,7 @@ def test_groups_keep_every_row_in_order_through_their_file(monkeypatch, by_token
     monkeypatch.setattr(groups, "MEMORY_ROWS", 50)
     monkeypatch.setattr(groups, "CHUNK_ROWS", 7)
     draw = Random(1)
-    uses = [Use(str(n), draw.choice("aab좌"), draw.choice([None, "x"]), n, n) for n in range(500)]
+    uses = [Use(n, draw.choice("aab좌"), draw.choice([None, "x"]), n, n) for n in range(500)]
     with Groups(by_token=by_token) as found:
         for start in range(0, 500, 20):
             found.add_uses(uses[start : start + 20])
@@ -133,7 +133,7 @@ def test_memory_grows_far_slower_than_the_keys(monkeypatch):
         try:
             with Groups() as found:
                 for start in range(0, keys, 100):
-                    found.add_uses([Use(str(n), f"seat/{n}", None, n, n) for n in range(start, start + 100)])
+                    found.add_uses([Use(n, f"seat/{n}", None, n, n) for n in range(start, start + 100)])
                 assert sum(1 for _ in found) == keys
             return tracemalloc.get_traced_memory()[1]
         finally:
@@ -145,7 +145,7 @@ def test_memory_grows_far_slower_than_the_keys(monkeypatch):
 def test_picture_shows_when_calls_waited():
     window = Window(0, 60_000)
     timeline = Timeline(window)
-    uses = [Use("1", "k", None, 0, 30_000, True, 0, 2), Use("2", "k", None, 15_000, 30_000, True, 9_000, 2)]
+    uses = [Use(1, "k", None, 0, 30_000, True, 0, 2), Use(2, "k", None, 15_000, 30_000, True, 9_000, 2)]
     key_figures(uses, window, [(20_000, 3)], timeline=timeline)
     assert [plain(line) for line in picture(timeline, 2, 40, 1, UNICODE)] == [
         "wait    ▁    █               9.0s",

@@ -21,7 +21,7 @@ GAVE_UP = {
 
 def use(token, granted_s, last_s, waited_ms, key="staging", team="web", ended=True, limit=1, weight=1):
     times = T0 + 1_000 * granted_s, T0 + 1_000 * last_s
-    return [str(token), key, team, *times, ended, waited_ms, limit, False, weight]
+    return [token, key, team, *times, ended, waited_ms, limit, False, weight]
 
 
 @pytest.fixture
@@ -113,6 +113,24 @@ def test_history_and_its_export_show_weights_and_slots(nodes, run_cli):
     table = csv.DictReader(run_cli("locks", "history", "-o", "csv", *kinds)[1].splitlines())
     cells = [(row["slot"], row["weight"], row["slot_ranges"]) for row in table]
     assert cells == [("1", "3", "'1-3"), ("", "4", "")]
+
+
+def test_columns_of_an_index_count_like_rows_and_broken_ones_leave_their_node_out(nodes, run_cli):
+    expected = rows(run_cli, "staging")[0]
+    ends = {
+        "key": "staging",
+        "tokens": [1, 3],
+        "granted_ms": [T0, T0 + 40_000],
+        "held_ms": [10_000, 10_000],
+        "waited_ms": [0, 20_000],
+        "kind": [0, 1],
+        "kinds": [["web", 1, False, 1], [None, 1, False, 1]],
+    }
+    page = {"uses": [use(2, 10, 40, 8_000)], "ends": ends, "since_ms": T0}
+    nodes.on("GET", "/v1/history/usage", page)
+    nodes.on("GET", "/v1/history/usage", page | {"ends": ends | {"held_ms": [1]}}, "node-3")
+    assert rows(run_cli, "staging") == [expected]
+    assert "node-3 is left out" in run_cli("locks", "stats", "staging", *PERIOD)[2]
 
 
 def test_nodes_fill_in_each_others_ends_and_waits(nodes, run_cli):

@@ -1,5 +1,8 @@
 """Write numbered grants to a store, and read them back."""
 
+import os
+import subprocess
+import sys
 from random import Random
 from types import SimpleNamespace
 
@@ -48,3 +51,11 @@ def found(store, **filters):
 
 def set_free(monkeypatch, free):
     monkeypatch.setattr(store_module.shutil, "disk_usage", lambda _path: SimpleNamespace(free=free))
+
+
+def run_in(program, module, argument):
+    """Run a module of these tests with another version of the package."""
+    environment = os.environ | {"PYTHONPATH": str(program), "PYTHONSAFEPATH": "1"}
+    return subprocess.check_output(
+        [sys.executable, module.__file__, argument], env=environment, timeout=1_200
+    )

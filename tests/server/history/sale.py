@@ -25,6 +25,8 @@ def batches(per_s):
             key, granted_ms = b"stock/event-2026/item-%07d" % draw.randrange(10**7), number * 1_000 // per_s
             label = holder_label(draw.choice(NAMES), "", f"order {number:07}")
             held = LockRecord(key, FIRST_TOKEN + number, 0, 1, label, 30, START_MS + granted_ms, 0)
+            if hasattr(held, "waited_ms"):
+                held.waited_ms = 0
             ended_ms = granted_ms + draw.randrange(100)
             next_token = FIRST_TOKEN + max(number, ended_ms * per_s // 1_000) + 1
             ends.append(Ended(held, 0, next_token, START_MS + ended_ms, expired=False, by=""))

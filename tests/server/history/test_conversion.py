@@ -8,8 +8,6 @@ import resource
 import shutil
 import signal
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -19,7 +17,7 @@ from typing import NamedTuple, get_type_hints
 import pytest
 
 from tests.server.history import random_history, sale
-from tests.server.history.grants import set_free
+from tests.server.history.grants import run_in, set_free
 from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
 from tests.support.cluster import checkout
 from tests.support.releases import LAST_RELEASE
@@ -42,13 +40,6 @@ SPANS = 5
 """The calm history has this many."""
 TIGHT = store_module.FREE_BYTES - 32 * MIB
 """With this much free space, the two files share the smallest size limit."""
-
-
-def run_in(program, module, argument):
-    environment = os.environ | {"PYTHONPATH": str(program), "PYTHONSAFEPATH": "1"}
-    return subprocess.check_output(
-        [sys.executable, module.__file__, argument], env=environment, timeout=1_200
-    )
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import pytest
 from tests.server.history import random_history
 from tests.server.history.grants import at, batch_of, found, grant, release
 from tests.server.history.random_history import exported
+from ticketing.admin.usage.reading import uses_of
 from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import GaveUp
@@ -60,7 +61,7 @@ def test_usage_has_the_rows_of_the_export(store, monkeypatch):
         while after:
             body = msgspec.json.encode(store.usage(search, int(after), random_history.END_MS))
             page = msgspec.json.decode(body, type=UsagePage)
-            uses, after = [*uses, *page.uses], page.next
+            uses, after = [*uses, *uses_of(page, "")], page.next
         opened = store._open()
         selection = opened.selection(search)
         spans = sorted({block.span for block in opened.blocks.summaries("blocks")})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -12,7 +13,7 @@ from typing import NamedTuple
 from ticketing.admin.usage.groups import Chunk
 from ticketing.reports.models import Use
 
-EXACT_VALUES = 20_000
+EXACT_VALUES = 100_000
 """A distribution with more distinct values rounds them to three digits, which bounds its memory."""
 COLUMNS = 60
 
@@ -96,29 +97,31 @@ class Timeline:
         self.mean_in_use = [0.0] * COLUMNS
         self.gave_up = [0] * COLUMNS
 
-    def _column(self, time_ms: float) -> int:
+    def column(self, time_ms: float) -> int:
+        """Return the part that has a time of the period."""
         column = int((time_ms - self.window.from_ms) / self.step_ms)
         return column if column < COLUMNS else COLUMNS - 1
 
-    def add_calls(self, uses: Iterable[Use], gave_up: Iterable[tuple[float, int]]) -> None:
-        """Add the grants and the calls that gave up, all within the period."""
+    def add_calls(self, uses: Sequence[Use], gave_up: Iterable[tuple[float, int]]) -> None:
+        """Add the grants with a known wait, and the calls that gave up, all within the period."""
         longest = self.wait_max_ms
-        for use in uses:
-            if use.waited_ms is not None:
-                column = self._column(use.granted_ms)
-                if use.waited_ms >= (longest[column] or 0):
-                    longest[column] = use.waited_ms
+        times_ms, waits_ms = [use.granted_ms for use in uses], [use.waited_ms or 0 for use in uses]
+        if uses and self.column(min(times_ms)) == self.column(max(times_ms)):
+            times_ms, waits_ms = times_ms[:1], [max(waits_ms)]
+        for column, waited_ms in zip(map(self.column, times_ms), waits_ms, strict=True):
+            longest[column] = max(waited_ms, longest[column] or 0)
         for time_ms, calls in gave_up:
-            self.gave_up[self._column(time_ms)] += calls
+            self.gave_up[self.column(time_ms)] += calls
 
-    def add_use(self, from_ms: float, to_ms: float, permits: int) -> None:
-        """Add a time within the period in which this many permits were held."""
-        first, last = self._column(from_ms), self._column(to_ms)
+    def add_use(self, from_ms: float, to_ms: float, permits: int) -> tuple[int, float]:
+        """Add a time in which this many permits were held. Return the last part that it reaches, and its end."""
+        first, last = self.column(from_ms), self.column(to_ms)
         for column in range(first, last):
             edge_ms = self.window.from_ms + (column + 1) * self.step_ms
             self.mean_in_use[column] += permits * (edge_ms - from_ms) / self.step_ms
             from_ms = edge_ms
         self.mean_in_use[last] += permits * (to_ms - from_ms) / self.step_ms
+        return last, self.window.from_ms + (last + 1) * self.step_ms
 
 
 class Occupancy:
@@ -128,47 +131,59 @@ class Occupancy:
         self._window, self._timeline = window, timeline
         self._now_ms = window.from_ms
         self._ends: list[tuple[int, int]] = []
-        """A heap of the end and the permits of each grant that is held at `_now_ms`."""
+        """A heap of the end and the weight of each grant that is held at `_now_ms`."""
         self._in_use = self._full_ms = self._unknown_ms = 0
         self._is_new = True
         self.limit: int | None = None
 
-    def add(self, from_ms: int, to_ms: int, permits: int, limit: int | None) -> None:
-        """Add a grant. One that seems to begin before its predecessor, by another clock, begins with it."""
-        if self._is_new:
-            self._is_new, self.limit = False, limit
-        self._advance(from_ms)
-        self.limit = limit
-        self._in_use += permits
-        heappush(self._ends, (to_ms, permits))
+    def add(self, grants: Sequence[tuple[int, int, int, int | None]]) -> None:
+        """Add the start, end, weight and limit of more grants.
+
+        One that seems to begin before its predecessor, by another clock, begins with it.
+        """
+        if self._is_new and grants:
+            self._is_new, self.limit = False, grants[0][3]
+        self._follow(grants)
 
     def full_share(self) -> float | None:
         """Finish, and return `Figures.full_share`."""
-        self._advance(self._window.to_ms)
+        self._follow([(self._window.to_ms, self._window.to_ms, 0, self.limit)])
         known_ms = self._window.length_ms - self._unknown_ms
         return self._full_ms / known_ms if known_ms > 0 and not self._is_new else None
 
-    def _advance(self, to_ms: int) -> None:
-        if to_ms > self._window.to_ms:
-            to_ms = self._window.to_ms
-        ends = self._ends
-        while ends and ends[0][0] <= to_ms:
-            end_ms, permits = heappop(ends)
-            self._pass(end_ms)
-            self._in_use -= permits
-        self._pass(to_ms)
-
-    def _pass(self, to_ms: int) -> None:
-        if to_ms <= self._now_ms:
-            return
-        in_use = self._in_use
-        if self.limit is None:
-            self._unknown_ms += to_ms - self._now_ms
-        elif in_use >= self.limit:
-            self._full_ms += to_ms - self._now_ms
-        if in_use and self._timeline:
-            self._timeline.add_use(self._now_ms, to_ms, in_use)
-        self._now_ms = to_ms
+    def _follow(self, grants: Iterable[tuple[int, int, int, int | None]]) -> None:
+        """This loop runs twice for each grant, so it keeps its state in local variables and seldom calls."""
+        ends, timeline, last_ms = self._ends, self._timeline, self._window.to_ms
+        now_ms, in_use, limit = self._now_ms, self._in_use, self.limit
+        full_ms = unknown_ms = used_ms = column = 0
+        edge_ms = -math.inf  # `used_ms` belongs to the timeline's column that ends then.
+        for start_ms, end_ms, weight, next_limit in grants:
+            if start_ms > last_ms:
+                start_ms = last_ms
+            has_begun = False
+            while not has_begun:
+                if ends and ends[0][0] <= start_ms:
+                    to_ms, freed = heappop(ends)
+                else:
+                    to_ms, freed, has_begun = start_ms, -weight, True
+                if to_ms > now_ms:
+                    if limit is None:
+                        unknown_ms += to_ms - now_ms
+                    elif in_use >= limit:
+                        full_ms += to_ms - now_ms
+                    if to_ms <= edge_ms:
+                        used_ms += in_use * (to_ms - now_ms)
+                    elif timeline:
+                        timeline.mean_in_use[column] += used_ms / timeline.step_ms
+                        used_ms, (column, edge_ms) = 0, timeline.add_use(now_ms, to_ms, in_use)
+                    now_ms = to_ms
+                in_use -= freed
+            limit = next_limit
+            heappush(ends, (end_ms, weight))
+        if timeline:
+            timeline.mean_in_use[column] += used_ms / timeline.step_ms
+        self._now_ms, self._in_use, self.limit = now_ms, in_use, limit
+        self._full_ms, self._unknown_ms = self._full_ms + full_ms, self._unknown_ms + unknown_ms
 
 
 class Estimate(NamedTuple):
@@ -205,7 +220,7 @@ class Replay:
 
     def add(self, uses: Iterable[Use]) -> None:
         """Replay more grants. One with an unknown wait arrives when it was granted. Raises `CannotReplayError`."""
-        waits = []
+        waits, served = [], []
         for use in uses:
             if use.shared:
                 raise CannotReplayError("it has readers, who take no permits")
@@ -222,9 +237,10 @@ class Replay:
             end_ms = start_ms + use.last_ms - use.granted_ms
             heappush(self._ends, (end_ms, use.weight))
             self._start_ms, self._free = start_ms, self._free - use.weight
-            self._occupancy.add(start_ms, end_ms, use.weight, self._limit)
+            served.append((start_ms, end_ms, use.weight, self._limit))
             if counts:
                 waits.append(start_ms - arrived_ms)
+        self._occupancy.add(served)
         self._grants += len(waits)
         self._waits.add(waits)
 
@@ -255,18 +271,21 @@ def figures_of(
     for chunk in chunks:
         uses = [use for use in chunk.uses if use.last_ms >= from_ms and use.granted_ms <= to_ms]
         begun = [use for use in uses if use.granted_ms >= from_ms]
-        known = [use.waited_ms for use in begun if use.waited_ms is not None]
+        known = [use for use in begun if use.waited_ms is not None]
         given_up = [each for each in chunk.gave_up if from_ms <= each[0] <= to_ms]
         grants, known_waits = grants + len(begun), known_waits + len(known)
         gave_up += sum(calls for _, calls in given_up)
-        waits.add(known)
+        waits.add([use.waited_ms or 0 for use in known])
         holds.add([use.last_ms - use.granted_ms for use in begun if use.ended])
         for use in uses:
-            used_ms += use.weight * (min(use.last_ms, to_ms) - max(use.granted_ms, from_ms))
-            if whole_key or timeline:
-                occupancy.add(use.granted_ms, use.last_ms, use.weight, use.limit)
+            start_ms, end_ms = use.granted_ms, use.last_ms
+            if start_ms < from_ms or end_ms > to_ms:
+                start_ms, end_ms = max(start_ms, from_ms), min(end_ms, to_ms)
+            used_ms += use.weight * (end_ms - start_ms)
+        if whole_key or timeline:
+            occupancy.add([(use.granted_ms, use.last_ms, use.weight, use.limit) for use in uses])
         if timeline:
-            timeline.add_calls(begun, given_up)
+            timeline.add_calls(known, given_up)
         if replay:
             replay.add(uses)
     full_share = occupancy.full_share()

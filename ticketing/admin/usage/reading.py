@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
+from itertools import repeat
+from operator import add, attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -14,7 +16,17 @@ from ticketing.admin.history import merged_history
 from ticketing.admin.history_export import export_gave_up, grant_pages, merge_pages, pages_of
 from ticketing.admin.usage.figures import Window
 from ticketing.admin.usage.groups import Groups
-from ticketing.reports.models import Coverage, Grant, GrantPage, HistoryEvent, Page, UsagePage, Use, parse
+from ticketing.reports.models import (
+    Coverage,
+    Grant,
+    GrantPage,
+    HistoryEvent,
+    Page,
+    UsagePage,
+    Use,
+    parse,
+    to_int,
+)
 
 
 class Reading(NamedTuple):
@@ -45,7 +57,7 @@ async def read_usage(
     def add_uses(uses: list[Use]) -> None:
         nonlocal rows, newest_ms
         groups.add_uses(uses)
-        rows, newest_ms = rows + len(uses), max(newest_ms, *(use.last_ms for use in uses))
+        rows, newest_ms = rows + len(uses), max(newest_ms, *map(attrgetter("last_ms"), uses))
         on_progress(rows, uses[-1].granted_ms)
 
     def add_gave_up(events: list[HistoryEvent]) -> None:
@@ -73,7 +85,7 @@ async def _pages(
     try:
         async with aclosing(pages_of(client, address, "/v1/history/usage", UsagePage, query)) as pages:
             async for page in pages:
-                yield page, page.uses
+                yield page, uses_of(page, address)
     except AdminError as error:
         if error.code != "not_found":
             raise
@@ -83,12 +95,31 @@ async def _pages(
                 yield old_page, [_use_of(grant, old_page, now_ms) for grant in old_page.grants]
 
 
+def uses_of(page: UsagePage, address: str) -> Sequence[Use]:
+    """Return all uses of a node's page, in the order of their fencing tokens. Raises `AdminError`."""
+    ends, size = page.ends, len(page.ends.tokens)
+    if not size:
+        return page.uses
+    try:
+        names, limits, shared, weights = (
+            repeat(column[0], size) if len(set(column)) == 1 else map(column.__getitem__, ends.kind)
+            for column in zip(*ends.kinds, strict=True)
+        )
+        times = ends.granted_ms, map(add, ends.granted_ms, ends.held_ms, strict=True)
+        columns = (ends.tokens, repeat(ends.key, size), names, *times, repeat(True, size), ends.waited_ms)
+        uses = list(map(Use, *columns, limits, shared, weights, strict=True))
+    except ValueError, IndexError:
+        hint = "check that the node runs the same version as this command"
+        raise AdminError("no_history", "its page has incomplete columns", hint, address=address) from None
+    return sorted([*uses, *page.uses], key=attrgetter("token")) if page.uses else uses
+
+
 def _use_of(grant: Grant, page: GrantPage, now_ms: int) -> Use:
     last_ms = grant.ended_ms
     if last_ms is None:  # It counts as held until the next gap.
         last_ms = min((gap.from_ms for gap in page.gaps if gap.to_ms > grant.granted_ms), default=now_ms)
     return Use(
-        grant.token,
+        to_int(grant.token) or 0,
         grant.key,
         grant.token_name,
         int(grant.granted_ms),
@@ -107,7 +138,7 @@ def _merged(records: list[list[Use]]) -> list[Use]:
     merged: dict[tuple[int, str], Use] = {}
     for uses in records:
         for use in uses:
-            identity = int(use.token), use.key
+            identity = use.token, use.key
             if (known := merged.setdefault(identity, use)) != use:
                 merged[identity] = msgspec.structs.replace(
                     max(known, use, key=lambda each: (each.ended, each.last_ms)),
