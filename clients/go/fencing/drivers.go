@@ -1,58 +1,101 @@
 package fencing
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 )
 
 // This file recognises the transactions of pgx and GORM by their shape, so that the module depends on neither.
 // tests/libraries/go/test_fencing.py runs it against both.
 
-// A runner runs one statement. It scans the only row into results, if any are wanted.
-type runner func(statement string, args []any, results ...any) error
+// A runner runs statements in an open transaction of any driver.
+type runner interface {
+	queryRow(ctx context.Context, statement string, args ...any) scanner
+	// exec returns the number of rows of a script's last statement.
+	exec(ctx context.Context, script string) (int64, error)
+}
 
 // Commit keeps out pools and bare connections.
 type (
 	sqlTx interface {
-		// GORM's QueryRowContext hides a failure to prepare the statement, and its Scan then panics.
-		QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-		Commit() error
-	}
-	sqlExecutor interface {
+		QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 		ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+		Commit() error
 	}
 	pgxCommitter interface{ Commit(context.Context) error }
 	scanner      interface{ Scan(...any) error }
 )
 
-func runnerFor(ctx context.Context, given any) (runner, error) {
+func runnerFor(given any) (runner, error) {
 	tx := given
 	if pool := gormPool(given); pool != nil {
 		if err := gormError(given); err != nil {
 			return nil, fmt.Errorf("fencing: the transaction has already failed: %w", err)
 		}
 		tx = pool
+		// With PrepareStmt, GORM would keep every distinct statement, and its Scan would panic if one were invalid.
+		if unprepared := field(reflect.ValueOf(pool), "Tx"); unprepared.IsValid() {
+			tx = unprepared.Interface()
+		}
 	}
 	if !isNil(tx) {
 		switch tx := tx.(type) {
 		case sqlTx:
-			return func(statement string, args []any, results ...any) error {
-				return withDatabases(sqlRunner(ctx, tx)(statement, args, results...))
-			}, nil
+			return sqlRunner{tx}, nil
 		case pgxCommitter:
-			if run := pgxRunner(ctx, reflect.ValueOf(tx)); run != nil {
-				return run, nil
+			if r := (pgxRunner{pgxMethodOf(tx, "QueryRow"), pgxMethodOf(tx, "Exec")}); r.callQueryRow != nil && r.callExec != nil {
+				return r, nil
 			}
 		}
 	}
 	return nil, fmt.Errorf("fencing: this %T is not an open transaction; begin one, and pass its *sql.Tx, "+
 		"pgx.Tx or *gorm.DB", given)
+}
+
+type sqlRunner struct{ tx sqlTx }
+
+func (r sqlRunner) queryRow(ctx context.Context, statement string, args ...any) scanner {
+	return r.tx.QueryRowContext(ctx, statement, args...)
+}
+
+func (r sqlRunner) exec(ctx context.Context, script string) (int64, error) {
+	result, err := r.tx.ExecContext(ctx, script)
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
+}
+
+// A pgxRunner uses reflection, because the results of pgx have types that only pgx can name.
+type pgxRunner struct{ callQueryRow, callExec pgxMethod }
+
+func (r pgxRunner) queryRow(ctx context.Context, statement string, args ...any) scanner {
+	return r.callQueryRow(ctx, statement, args...)[0].Interface().(scanner)
+}
+
+func (r pgxRunner) exec(ctx context.Context, script string) (int64, error) {
+	out := r.callExec(ctx, script)
+	err, _ := out[1].Interface().(error)
+	return out[0].Interface().(interface{ RowsAffected() int64 }).RowsAffected(), err
+}
+
+type pgxMethod func(ctx context.Context, statement string, args ...any) []reflect.Value
+
+// pgxMethodOf returns nil unless tx has such a method with the arguments of a pgxMethod.
+func pgxMethodOf(tx any, name string) pgxMethod {
+	method, arguments := reflect.ValueOf(tx).MethodByName(name), slices.Collect(reflect.TypeFor[pgxMethod]().Ins())
+	if !method.IsValid() || !slices.Equal(slices.Collect(method.Type().Ins()), arguments) {
+		return nil
+	}
+	return func(ctx context.Context, statement string, args ...any) []reflect.Value {
+		return method.CallSlice([]reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(statement), reflect.ValueOf(args)})
+	}
 }
 
 // usesMySQL reports whether a database or a transaction names MySQL's driver. It sends no statement.
@@ -72,80 +115,12 @@ func usesMySQL(db any) (uses bool) {
 	return false
 }
 
-// unprepared returns the transaction behind a *gorm.DB. With PrepareStmt, GORM would keep every distinct statement.
-func unprepared(tx any) any {
-	pool := gormPool(tx)
-	if pool == nil {
-		return tx
-	} else if inner := field(reflect.ValueOf(pool), "Tx"); inner.IsValid() {
-		return inner.Interface()
-	}
-	return pool
-}
-
 // field returns an exported field of the struct that v points to, or the zero Value.
 func field(v reflect.Value, name string) reflect.Value {
 	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
 		return reflect.Value{}
 	}
 	return v.Elem().FieldByName(name)
-}
-
-func sqlRunner(ctx context.Context, tx sqlTx) runner {
-	return func(statement string, args []any, results ...any) error {
-		rows, err := tx.QueryContext(ctx, statement, args...)
-		if err != nil {
-			return err
-		}
-		if len(results) == 0 {
-			return rows.Close()
-		}
-		if !rows.Next() {
-			return cmp.Or(rows.Err(), sql.ErrNoRows)
-		}
-		return cmp.Or(rows.Scan(results...), rows.Close())
-	}
-}
-
-// pgxRunner returns nil if tx lacks the QueryRow of a pgx.Tx, whose result has a type that only pgx can name.
-func pgxRunner(ctx context.Context, tx reflect.Value) runner {
-	queryRow := tx.MethodByName("QueryRow")
-	if !queriesRow(queryRow) {
-		return nil
-	}
-	return func(statement string, args []any, results ...any) error {
-		in := []reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(statement), reflect.ValueOf(args)}
-		return queryRow.CallSlice(in)[0].Interface().(scanner).Scan(results...)
-	}
-}
-
-// execute runs a script in a transaction that runnerFor accepts, and returns the number of its last statement's rows.
-func execute(ctx context.Context, tx any, script string) (int64, error) {
-	if tx, ok := unprepared(tx).(sqlExecutor); ok {
-		result, err := tx.ExecContext(ctx, script)
-		if err != nil {
-			return 0, err
-		}
-		return result.RowsAffected()
-	}
-	exec := reflect.ValueOf(tx).MethodByName("Exec")
-	if !exec.IsValid() {
-		return 0, fmt.Errorf("this %T has no method Exec or ExecContext; embed the driver's transaction in it", tx)
-	}
-	out := exec.Call([]reflect.Value{reflect.ValueOf(ctx), reflect.ValueOf(script)})
-	err, _ := out[1].Interface().(error)
-	return out[0].Interface().(interface{ RowsAffected() int64 }).RowsAffected(), err
-}
-
-// queriesRow reports whether a method takes a context, a statement and its arguments, and returns a row.
-func queriesRow(method reflect.Value) bool {
-	if !method.IsValid() {
-		return false
-	}
-	t := method.Type()
-	return t.NumIn() == 3 && t.IsVariadic() && t.In(0) == reflect.TypeFor[context.Context]() &&
-		t.In(1) == reflect.TypeFor[string]() && t.In(2) == reflect.TypeFor[[]any]() &&
-		t.NumOut() == 1 && t.Out(0).Implements(reflect.TypeFor[scanner]())
 }
 
 type (

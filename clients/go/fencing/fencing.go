@@ -125,26 +125,37 @@ func Advance[Tx any](ctx context.Context, tx Tx, grant Grant, options ...Option)
 	if err != nil {
 		return err
 	}
-	return advance(ctx, tx, grant, o)
-}
-
-func advance(ctx context.Context, tx any, grant Grant, o options) error {
-	run, err := runnerFor(ctx, tx)
+	m, err := marksOf(tx, grant, o)
 	if err != nil {
 		return err
 	}
-	keys, token := markKeys(grant), grant.Token()
-	if len(keys) == 0 || token == 0 || token >= 1<<62 {
-		return fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", token, keys)
+	return m.advance(ctx)
+}
+
+// marks are those of one grant in one transaction.
+type marks struct {
+	runner
+	options
+	grant Grant
+	keys  []string
+	token uint64
+}
+
+func marksOf(tx any, grant Grant, o options) (m marks, err error) {
+	m = marks{options: o, grant: grant, keys: markKeys(grant), token: grant.Token()}
+	m.mysql = o.mysql || usesMySQL(tx)
+	if m.runner, err = runnerFor(tx); err == nil && (len(m.keys) == 0 || m.token == 0 || m.token >= 1<<62) {
+		err = fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", m.token, m.keys)
 	}
-	if o.mysql || usesMySQL(tx) {
-		return advanceMySQL(ctx, tx, mysqlMarks{nil, o.table, keys, token, grant.Shared()}, o)
+	return m, err
+}
+
+// advance locks and checks the marks. In a block, it also leaves the guard.
+func (m marks) advance(ctx context.Context) error {
+	if m.mysql {
+		return mysqlMarks{m}.advance(ctx)
 	}
-	marks := postgresMarks{run, o, idleSetting(o.idleLimit(grant)), keys, token, grant.Shared()}
-	if o.inBlock {
-		return marks.advanceAndGuard(ctx, tx)
-	}
-	return marks.advance()
+	return postgresMarks{m}.advance(ctx)
 }
 
 func cannotLock(key string, err error) error {

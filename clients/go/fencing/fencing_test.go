@@ -31,7 +31,12 @@ type unusedTx struct{ t *testing.T }
 
 func (unusedTx) Commit() error { return nil }
 
-func (tx unusedTx) QueryContext(_ context.Context, statement string, _ ...any) (*sql.Rows, error) {
+func (tx unusedTx) QueryRowContext(_ context.Context, statement string, _ ...any) *sql.Row {
+	tx.t.Fatalf("ran %s", statement)
+	return nil
+}
+
+func (tx unusedTx) ExecContext(_ context.Context, statement string, _ ...any) (sql.Result, error) {
 	tx.t.Errorf("ran %s", statement)
 	return nil, sql.ErrTxDone
 }

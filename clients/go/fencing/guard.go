@@ -23,12 +23,12 @@ const (
 )
 
 // checkGuard removes the guard, and fails unless the transaction can commit.
-func checkGuard(ctx context.Context, tx any, mysql bool) error {
+func (m marks) checkGuard(ctx context.Context) error {
 	statement := "CLOSE ticketing_block"
-	if mysql {
+	if m.mysql {
 		statement = "RELEASE " + setSavepoint
 	}
-	_, err := execute(ctx, tx, statement)
+	_, err := m.exec(ctx, statement)
 	return err
 }
 

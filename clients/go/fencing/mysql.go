@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -20,47 +21,26 @@ const (
 	mysqlKeyBytes = 255
 )
 
-// mysqlMarks are the marks of one grant in one transaction. Its statements spell the keys in hex, which needs no
-// round trip to prepare them, and is independent of the connection's character set.
-type mysqlMarks struct {
-	tx     sqlTx
-	table  string
-	keys   []string
-	token  uint64
-	shared bool
-}
+// The statements of mysqlMarks spell the keys in hex, which needs no round trip to prepare them, and is independent of
+// the connection's character set.
+type mysqlMarks struct{ marks }
 
-func advanceMySQL(ctx context.Context, given any, m mysqlMarks, o options) error {
-	for _, key := range m.keys {
-		if len(key) > mysqlKeyBytes { // The server might cut it short.
-			return fmt.Errorf("fencing: invalid grant with a key of %d bytes; pass a ticket", len(key))
-		}
-	}
-	var ok bool
-	m.tx, ok = unprepared(given).(sqlTx)
-	switch {
-	case !ok:
-		return fmt.Errorf("fencing: this %T is no transaction of MySQL; omit the option MySQL", given)
-	case o.inBlock: // The block has just begun the transaction, so no read has taken a snapshot.
-		if err := m.advance(ctx); err != nil {
+func (m mysqlMarks) advance(ctx context.Context) error {
+	switch _, isPgx := m.runner.(pgxRunner); {
+	case isPgx:
+		return errors.New("fencing: a transaction of pgx is none of MySQL; omit the option MySQL")
+	case slices.ContainsFunc(m.keys, func(key string) bool { return len(key) > mysqlKeyBytes }): // The server might cut it.
+		return fmt.Errorf("fencing: invalid grant with a key of more than %d bytes; pass a ticket", mysqlKeyBytes)
+	case m.inBlock: // The block has just begun the transaction, so no read has taken a snapshot.
+		if _, err := m.lock(ctx, nil, m.token); err != nil {
 			return err
 		}
 		return m.run(ctx, setSavepoint)
-	case o.idle != nil && *o.idle > 0:
+	case m.idle != nil && *m.idle > 0:
 		return errors.New("fencing: Advance cannot apply IdleTimeout on MySQL or MariaDB, because the limit would stay on " +
 			"the connection; use Transaction, or omit the option and set wait_timeout in the DSN")
 	}
 	return m.advanceAfterReads(ctx)
-}
-
-// advance is for a transaction that has no snapshot yet.
-func (m mysqlMarks) advance(ctx context.Context) (err error) {
-	if m.shared {
-		_, err = m.lockAsReader(ctx, nil)
-	} else {
-		_, err = m.lockAsWriter(ctx, m.token)
-	}
-	return err
 }
 
 // advanceAfterReads is for a transaction that may have a snapshot. It fails if the marks that the transaction sees
@@ -74,12 +54,7 @@ func (m mysqlMarks) advanceAfterReads(ctx context.Context) error {
 	if err = cmp.Or(err, m.run(ctx, "ROLLBACK TO SAVEPOINT ticketing_probe")); err != nil {
 		return err
 	}
-	var current []sql.Null[uint64]
-	if m.shared {
-		current, err = m.lockAsReader(ctx, seen)
-	} else {
-		current, err = m.lockAsWriter(ctx, 0) // Raise nothing yet: a snapshot includes the transaction's own writes.
-	}
+	current, err := m.lock(ctx, seen, 0) // Raise nothing yet: a snapshot includes the transaction's own writes.
 	if err != nil {
 		return err
 	}
@@ -94,14 +69,17 @@ func (m mysqlMarks) advanceAfterReads(ctx context.Context) error {
 			return &StaleSnapshotError{key}
 		}
 	}
-	if m.shared {
-		return nil
+	if !m.grant.Shared() {
+		_, err = m.lock(ctx, nil, m.token)
 	}
-	return m.advance(ctx)
+	return err
 }
 
-// lockAsWriter locks the marks exclusively, raises them to at least floor, and returns them.
-func (m mysqlMarks) lockAsWriter(ctx context.Context, floor uint64) ([]sql.Null[uint64], error) {
+// lock returns the marks once it has locked them. A writer locks them exclusively, and raises them to at least floor.
+func (m mysqlMarks) lock(ctx context.Context, seen []sql.Null[uint64], floor uint64) ([]sql.Null[uint64], error) {
+	if m.grant.Shared() {
+		return m.lockAsReader(ctx, seen)
+	}
 	rows := m.list(func(key string) string { return fmt.Sprintf("(X'%x', %d)", key, floor) })
 	// A hand-made table may keep its tokens as text, where 5 is above 10.
 	err := m.run(ctx, fmt.Sprintf("INSERT INTO %s (`key`, token) VALUES %s"+
@@ -188,8 +166,14 @@ func (m mysqlMarks) list(item func(key string) string) string {
 	return strings.Join(items, ", ")
 }
 
-func (m mysqlMarks) run(ctx context.Context, statement string, results ...any) error {
-	keys, err := strings.Join(m.keys, " "), sqlRunner(ctx, m.tx)(statement, nil, results...)
+// run runs one statement. It scans the only row into results, if any are wanted.
+func (m mysqlMarks) run(ctx context.Context, statement string, results ...any) (err error) {
+	if len(results) > 0 {
+		err = m.queryRow(ctx, statement).Scan(results...)
+	} else {
+		_, err = m.exec(ctx, statement)
+	}
+	keys := strings.Join(m.keys, " ")
 	if mysqlCode(err) == codeRecordChanged {
 		// With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
 		return &StaleSnapshotError{keys}

@@ -16,8 +16,8 @@ import (
 // PostgreSQL cannot share the lock on a row that is missing or uncommitted. Until a key has been written, its
 // readers and writers therefore also take an advisory lock.
 const (
-	// Each key takes its advisory lock and then its row before the next key, as in every library and release. A
-	// serializable block must not look at the table, or it would conflict with the sales of other keys.
+	// Each key takes its advisory lock and then its row before the next key, as in every library. A serializable
+	// block must not look at the table, or it would conflict with the sales of other keys.
 	// The look-up locks the row, so that nobody prunes it meanwhile.
 	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
 		` SELECT wanted.key, {token}::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
@@ -56,61 +56,54 @@ func idleSetting(limit time.Duration, chosen bool) string {
 	return ", set_config(" + name + ", " + value + "::bigint::text, true)"
 }
 
-// postgresMarks are the marks of one grant in one transaction.
-type postgresMarks struct {
-	run     runner
-	options options
-	idle    string
-	keys    []string
-	token   uint64
-	shared  bool
-}
+type postgresMarks struct{ marks }
 
 // statement fills in a template. The token and the keys are SQL expressions.
 func (m postgresMarks) statement(template, token string, keys ...string) string {
-	return strings.NewReplacer("{table}", m.options.table, "{idle}", m.idle, "{inBlock}", fmt.Sprint(m.options.inBlock),
-		"{token}", token, "{key}", keys[0], "{keys}", "("+strings.Join(keys, "), (")+")").Replace(template)
+	return strings.NewReplacer("{table}", m.table, "{idle}", idleSetting(m.idleLimit(m.grant)),
+		"{inBlock}", fmt.Sprint(m.inBlock), "{token}", token, "{key}", keys[0],
+		"{keys}", "("+strings.Join(keys, "), (")+")").Replace(template)
 }
 
-// advanceAndGuard sends the commit guard and the marks as one script, which has no parameters and returns only the
-// number of current marks. If that is too low, advance finds the reason.
-func (m postgresMarks) advanceAndGuard(ctx context.Context, tx any) error {
-	literals := make([]string, len(m.keys))
-	for i, key := range m.keys {
-		literals[i] = fmt.Sprintf("convert_from(decode('%x', 'hex'), 'UTF8')", key)
+func (m postgresMarks) advance(ctx context.Context) error {
+	if m.inBlock {
+		if current, err := m.advanceAndGuard(ctx); err != nil || current == int64(len(m.keys)) {
+			return m.verdict(strings.Join(m.keys, " "), 0, err)
+		}
 	}
-	template := raiseMarks
-	if m.shared {
-		template = joinReaders
-	}
-	script := m.statement(declareGuard+"; "+template+" WHERE token BETWEEN 0 AND {token}", fmt.Sprint(m.token), literals...)
-	if current, err := execute(ctx, tx, script); err != nil {
-		return cannotLock(strings.Join(m.keys, " "), withDatabases(err))
-	} else if current != int64(len(m.keys)) {
-		return m.advance()
-	}
-	return nil
-}
-
-func (m postgresMarks) advance() error {
-	if !m.shared {
-		return m.raise()
+	if !m.grant.Shared() {
+		return m.raise(ctx)
 	}
 	for _, key := range m.keys {
 		var mark int64
-		err := m.run(m.statement(joinReaders, "", "$1::text"), []any{key}, &mark)
+		err := m.queryRow(ctx, m.statement(joinReaders, "", "$1::text"), key).Scan(&mark)
 		if err == nil && mark < 0 {
 			// The key's first writer may have committed while this reader waited. Only a new statement can see that.
-			err = m.run(m.statement(rereadMark, "", "$1::text"), []any{key}, &mark)
+			err = m.queryRow(ctx, m.statement(rereadMark, "", "$1::text"), key).Scan(&mark)
 		}
-		if err := verdict(key, m.token, mark, err); err != nil {
+		if err := m.verdict(key, mark, err); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (m postgresMarks) raise() error {
+// advanceAndGuard sends the commit guard and the marks as one script, which has no parameters and returns only the
+// number of current marks. If that is too low, advance finds the reason.
+func (m postgresMarks) advanceAndGuard(ctx context.Context) (current int64, err error) {
+	literals := make([]string, len(m.keys))
+	for i, key := range m.keys {
+		literals[i] = fmt.Sprintf("convert_from(decode('%x', 'hex'), 'UTF8')", key)
+	}
+	template := raiseMarks
+	if m.grant.Shared() {
+		template = joinReaders
+	}
+	template = declareGuard + "; " + template + " WHERE token BETWEEN 0 AND {token}"
+	return m.exec(ctx, m.statement(template, fmt.Sprint(m.token), literals...))
+}
+
+func (m postgresMarks) raise(ctx context.Context) error {
 	const staleFirst = ` ORDER BY token = {token}::bigint, key COLLATE "C" LIMIT 1`
 	args, parameters := []any{int64(m.token)}, make([]string, len(m.keys))
 	for i, key := range m.keys {
@@ -119,16 +112,18 @@ func (m postgresMarks) raise() error {
 	}
 	var mark int64
 	key := strings.Join(m.keys, " ") // A statement that fails does not say at which key.
-	err := m.run(m.statement(raiseMarks+staleFirst, "$1", parameters...), args, &mark, &key)
-	return verdict(key, m.token, mark, err)
+	err := m.queryRow(ctx, m.statement(raiseMarks+staleFirst, "$1", parameters...), args...).Scan(&mark, &key)
+	return m.verdict(key, mark, err)
 }
 
-func verdict(key string, token uint64, mark int64, err error) error {
-	if err != nil {
+func (m postgresMarks) verdict(key string, mark int64, err error) error {
+	switch _, isPgx := m.runner.(pgxRunner); {
+	case err != nil && isPgx:
 		return cannotLock(key, err)
-	}
-	if uint64(mark) > token {
-		return &StaleTokenError{key, token, uint64(mark)}
+	case err != nil:
+		return cannotLock(key, withDatabases(err))
+	case uint64(mark) > m.token:
+		return &StaleTokenError{key, m.token, uint64(mark)}
 	}
 	return nil
 }

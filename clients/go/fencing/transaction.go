@@ -75,16 +75,16 @@ func Transaction[Tx any, T Ticket[T]](
 		defer ticket.ReleaseNoWait()
 		var committing bool
 		block := func(handle any) error { return transact(ctx, ticket, handle, work, o, &committing) }
-		if err = stillIdle[Tx](ctx, db, o); err != nil {
-			err = cannotBegin(ctx, err)
-		} else if !o.mysql {
+		err = checkIdle[Tx](ctx, db, o) // A transaction may have begun during the wait.
+		if err == nil && !o.mysql {
 			err = block(db)
-		} else {
+		} else if err == nil {
 			change, restore := mysqlSettings(o.idleLimit(ticket))
 			err = inMySQLSession(ctx, reserverFor[Tx](db), change, restore, block)
 		}
-		if err != nil && !committing { // A lost lease promises a rollback, but a failed commit may be stored.
-			err = withLoss(err, ticket)
+		// The error often says only that a context has ended. A loss promises a rollback, but a failed commit may be stored.
+		if err != nil && !committing && ticket.Err() != nil && !errors.Is(err, ticket.Err()) {
+			err = errors.Join(err, ticket.Err())
 		}
 		return nil
 	})
@@ -96,13 +96,10 @@ func checkDatabase[Tx any](ctx context.Context, db any, o options) error {
 	if isNil(db) {
 		return fmt.Errorf("fencing: this %T is nil; open the database first", db)
 	}
-	begin, connection := beginnerFor[Tx](db)
-	switch open, err := inTransaction(ctx, connection, o.mysql); {
+	begin, _ := beginnerFor[Tx](db)
+	switch err := checkIdle[Tx](ctx, db, o); {
 	case err != nil:
-		return fmt.Errorf("fencing: cannot use this %T: %w", db, err)
-	case open:
-		return fmt.Errorf("fencing: this %T is already in a transaction, whose commit would come after the "+
-			"release; pass the pool, or use Advance in your own transaction", db)
+		return err
 	case begin == nil:
 		return fmt.Errorf("fencing: cannot begin a %v on a %T; use a *sql.Tx with a *sql.DB, a pgx.Tx with a pgx "+
 			"pool or connection, or a *gorm.DB with a *gorm.DB", reflect.TypeFor[Tx](), db)
@@ -113,14 +110,17 @@ func checkDatabase[Tx any](ctx context.Context, db any, o options) error {
 	return nil
 }
 
-// stillIdle repeats a check after the wait. PostgreSQL would only warn about a second BEGIN, and MySQL would commit.
-func stillIdle[Tx any](ctx context.Context, db any, o options) error {
+// checkIdle fails if db is in a transaction. PostgreSQL would only warn about a second BEGIN, and MySQL would commit.
+func checkIdle[Tx any](ctx context.Context, db any, o options) error {
 	_, connection := beginnerFor[Tx](db)
-	if open, err := inTransaction(ctx, connection, o.mysql); err != nil || !open {
-		return err
+	switch open, err := inTransaction(ctx, connection, o.mysql); {
+	case err != nil:
+		return cannotBegin(ctx, err)
+	case open:
+		return fmt.Errorf("fencing: this %T is already in a transaction, whose commit would come after the release; pass "+
+			"the pool or a connection that nothing else uses, or use Advance in your own transaction", db)
 	}
-	return fmt.Errorf("this %T is already in a transaction, which began during the wait for the lock; "+
-		"pass the pool, or a connection that nothing else uses", db)
+	return nil
 }
 
 func cannotBegin(ctx context.Context, err error) error {
@@ -148,11 +148,15 @@ func transact[Tx any, T Ticket[T]](
 
 	tx = withContext(ctx, tx)
 	began := time.Now()
-	if err = advance(ctx, tx, ticket, o); err != nil {
+	m, err := marksOf(tx, ticket, o)
+	if err != nil {
+		return err
+	}
+	if err = m.advance(ctx); err != nil {
 		return withCancellation(ctx, err)
 	}
 	err = work(ctx, tx, ticket)
-	problem := checkGuard(lasting, tx, o.mysql)
+	problem := m.checkGuard(lasting)
 	if err = explain(err, problem, o.mysql); err == nil && ctx.Err() != nil {
 		return fmt.Errorf("fencing: rolled back, because the context ended or the ticket was given up: %w", ctx.Err())
 	} else if err == nil {
@@ -170,14 +174,6 @@ func withCancellation(ctx context.Context, err error) error {
 	stopped := errors.Is(err, driver.ErrBadConn) || sqlState(err) == queryCanceled
 	if stopped && ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
 		return errors.Join(err, ctx.Err())
-	}
-	return err
-}
-
-// withLoss adds a lost lease to an error, which often says only that a context has ended.
-func withLoss[T Ticket[T]](err error, ticket T) error {
-	if lost := ticket.Err(); lost != nil && !errors.Is(err, lost) {
-		return errors.Join(err, lost)
 	}
 	return err
 }
