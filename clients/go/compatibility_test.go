@@ -14,9 +14,8 @@ import (
 	"ticketing/ticketingtest"
 )
 
-// This file names the whole interface of 1.1.0 with its types, so a change that would break a program written for
-// that release does not compile. Add to it after a release, and never change a line. The other modules have their
-// own lists.
+// This file names the released interface with its types, so a change that would break a program does not compile. Add to
+// it after a release, and change a line only with an upgrade step. The other modules have their own lists.
 
 type work = func(context.Context, *Ticket) error
 
@@ -110,7 +109,6 @@ var (
 	}(nil)
 )
 
-// Since 1.1.0.
 var (
 	_ func(*Broker, context.Context) error = (*Broker).Drain
 	_ func(*Ticket) bool                   = (*Ticket).Held

@@ -205,8 +205,7 @@ func (b *Broker) checkLease(ctx context.Context, lease time.Duration) (uint16, *
 	return wholeSeconds(lease), nil
 }
 
-// checkUnit warns once about a number without a unit, which Go takes for nanoseconds. An error would break the
-// programs that work with this mistake.
+// checkUnit warns once about a number without a unit, which Go takes for nanoseconds.
 func (b *Broker) checkUnit(ctx context.Context, what string, d time.Duration) {
 	if d <= 0 || d >= time.Millisecond || b.warnedOfUnit.Swap(true) {
 		return

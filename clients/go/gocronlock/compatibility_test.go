@@ -10,7 +10,7 @@ import (
 	"ticketing/gocronlock"
 )
 
-// The interface of 1.1.0, which must keep compiling.
+// The released interface, which must keep compiling.
 var (
 	_ func(*ticketing.Broker, string, time.Duration) (*gocronlock.Locker, error)  = gocronlock.NewLocker
 	_ func(*ticketing.Broker, string, time.Duration) (*gocronlock.Elector, error) = gocronlock.NewElector

@@ -8,5 +8,5 @@ import (
 	"ticketing/otelticketing"
 )
 
-// The interface of 1.1.0, which must keep compiling.
+// The released interface, which must keep compiling.
 var _ func(trace.TracerProvider, metric.MeterProvider) (func(ticketing.Event), error) = otelticketing.NewHook

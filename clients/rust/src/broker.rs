@@ -444,7 +444,7 @@ impl TicketBrokerBuilder {
 
     /// Sets one of the servers' `client_tokens`. The broker never sends or logs the token itself.
     ///
-    /// It tries the token without surrounding whitespace first, and exactly as given if a node rejects that.
+    /// It ignores whitespace around the token, as the nodes do.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.given.token = Some(token.into());
