@@ -83,6 +83,7 @@ var (
 		HolderCount, Waiting int
 		BlockedBy            string
 		Version              uint64
+		InUse                int
 	}{})
 	_ = Holder(struct {
 		Token                  uint64
@@ -91,6 +92,7 @@ var (
 		Held, Lease, LeaseLeft time.Duration
 		Shared                 bool
 		Limit, Slot            int
+		Weight                 int
 	}{})
 	_ = map[Event]bool{{Kind: EventAsked, Key: "", Detail: "", Duration: time.Second}: true}
 

@@ -269,6 +269,7 @@ func (e *engine) conclude(a *acquire, t *Ticket, err *Error) {
 
 func (e *engine) reportCall(a *acquire, event Event) {
 	if !a.isMarker() {
+		event.Weight = int(max(a.frame.Weight, 1))
 		e.report.event(a.values, a.frame.Keys, event)
 	}
 }
@@ -292,7 +293,7 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 	}
 	keys := a.frame.Keys
 	switch s := a.session; r.Op {
-	case wire.Granted, wire.Permit:
+	case wire.Granted, wire.Permit, wire.Weighted:
 		return e.granted(a, r)
 	case wire.NotLeading:
 		e.unlist(a)
@@ -326,8 +327,7 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 	case wire.Denied:
 		e.conclude(a, nil, deniedError(keys...))
 	case wire.Unsupported:
-		e.conclude(a, nil, newError(ErrUnsupported, "cannot lock %s: a node is too old for this kind of lock; "+
-			"upgrade every node", quoted(keys)))
+		e.conclude(a, nil, a.unsupported())
 	case wire.Conflict, wire.ConflictLimit:
 		use := "as a semaphore, or with another limit"
 		if r.Op == wire.ConflictLimit {
@@ -346,8 +346,8 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 func (e *engine) granted(a *acquire, r *wire.Reply) error {
 	f, s := &a.frame, a.session
 	waited := time.Duration(r.WaitedMS) * time.Millisecond
-	if permit := isSemaphore(f.Limit); permit != (r.Op == wire.Permit) || permit && r.Slot >= uint32(f.Limit) {
-		return errors.New("a grant has the wrong slot")
+	if !hasSlotsFor(f, r) {
+		return errors.New("a grant has the wrong slots")
 	}
 	if !possibleWait(a.sentAt, e.now, waited) {
 		return errors.New("a grant reports a wait that is longer than its request is old")
@@ -373,7 +373,7 @@ func (e *engine) granted(a *acquire, r *wire.Reply) error {
 		e.conclude(a, nil, unusable)
 		return nil
 	}
-	t := &Ticket{keys: f.Keys, token: r.Token, limit: f.Limit, slot: int(r.Slot), lease: f.Lease}
+	t := &Ticket{keys: f.Keys, token: r.Token, limit: f.Limit, slot: int(r.Slot), slots: r.Slots, lease: f.Lease}
 	if a.isMarker() {
 		e.keepMarker(a.key(), t.token, a.markerEnd)
 	} else {
@@ -381,6 +381,17 @@ func (e *engine) granted(a *acquire, r *wire.Reply) error {
 	}
 	e.conclude(a, t, nil)
 	return nil
+}
+
+// hasSlotsFor reports whether a grant has as many slots as its request asked for, each below the limit.
+func hasSlotsFor(f *wire.Acquire, r *wire.Reply) bool {
+	switch {
+	case f.Weight > 1:
+		return wire.SlotsFit(r.Slots, int(f.Weight), int(f.Limit))
+	case isSemaphore(f.Limit):
+		return r.Op == wire.Permit && r.Slot < uint32(f.Limit)
+	}
+	return r.Op == wire.Granted
 }
 
 // withdraw cancels a call's request, whose outcome is unknown. If the request is granted after all, the
@@ -513,6 +524,14 @@ func (e *engine) unanswered(a *acquire) *Error {
 func (a *acquire) busy() *Error {
 	return newError(ErrBusy, "the leader refused %s because of overload, a quota, a capacity limit or a failed "+
 		"clock or disk check; try again later, and see `ticketing status` if it persists", quoted(a.frame.Keys))
+}
+
+func (a *acquire) unsupported() *Error {
+	reason := "a node is too old for this kind of lock; upgrade every node"
+	if a.frame.Weight > 1 {
+		reason = "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"
+	}
+	return newError(ErrUnsupported, "cannot lock %s: %s", quoted(a.frame.Keys), reason)
 }
 
 func (a *acquire) shownWait() time.Duration { return a.wait.Round(time.Millisecond) }

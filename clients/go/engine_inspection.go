@@ -3,6 +3,7 @@ package ticketing
 import (
 	"container/list"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -26,6 +27,7 @@ type inspection struct {
 	pause    timer
 	deadline timer
 	domain   wire.Domain // of the reply
+	slots    []int       // of the weighted grant whose token it names
 }
 
 func (e *engine) inspect(key string, version, token uint64, limit time.Duration) *inspection {
@@ -55,7 +57,11 @@ func (e *engine) writeInspection(q *inspection, s *session) {
 	e.leaveSession(q)
 	q.session, q.id, q.sentAt = s, e.newID(), e.now
 	s.inspections[q.id] = q
-	e.write(s, wire.AppendInspect(s.output, q.id, q.version, q.token, q.key))
+	token := q.token
+	if s.Weights && !q.isCheck {
+		token |= wire.WeightsBit
+	}
+	e.write(s, wire.AppendInspect(s.output, q.id, q.version, token, q.key))
 }
 
 func (e *engine) leaveSession(q *inspection) {
@@ -72,6 +78,12 @@ func (e *engine) inspectionAnswered(q *inspection, r *wire.Reply) error {
 	}
 	if r.Op != wire.Inspected && r.Op != wire.NotLeading && r.Op != wire.Busy && r.Op != wire.Denied {
 		return fmt.Errorf("reply %q does not answer an inspection", r.Op)
+	}
+	if q.token != 0 && r.State != nil && len(r.State.Holders) > 0 {
+		h := r.State.Holders[0]
+		if q.slots = h.Slots; h.Weight > 1 && h.Slots == nil {
+			return errors.New("the state of a weighted grant lacks its slots")
+		}
 	}
 	s := q.session
 	delete(s.inspections, q.id)
@@ -132,7 +144,7 @@ func (e *engine) adopt(values context.Context, q *inspection, r *request) *resul
 	}
 	h := holders[0]
 	t := &Ticket{
-		keys: h.Keys, token: h.Token, limit: uint16(h.Limit), slot: h.Slot,
+		keys: h.Keys, token: h.Token, limit: uint16(h.Limit), slot: h.Slot, slots: q.slots,
 		lease: max(wholeSeconds(h.Lease), r.frame.Lease),
 	}
 	if h.Shared {

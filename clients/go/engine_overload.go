@@ -49,7 +49,7 @@ func (s *session) provesMajority(r *wire.Reply) bool {
 		a := s.acquires[r.ID]
 		return a != nil && !a.try() || s.postponed[r.ID] != nil
 	}
-	return r.Op == wire.Granted || r.Op == wire.Permit || r.Op == wire.Extended || r.Op == wire.Inspected
+	return r.Op.IsGrant() || r.Op == wire.Extended || r.Op == wire.Inspected
 }
 
 // overdue returns the error of a call that cannot wait any longer for a session's node.

@@ -223,7 +223,7 @@ func (e *engine) match(s *session, r *wire.Reply) error {
 		return e.commandAnswered(s, r)
 	}
 	e.dropPostponed(s, r.ID)
-	if (r.Op == wire.Granted || r.Op == wire.Permit) && e.follow(s) {
+	if r.Op.IsGrant() && e.follow(s) {
 		e.submit(&command{op: opRelease, id: r.Token, key: r.Text, values: noCall})
 	}
 	return nil

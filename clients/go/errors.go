@@ -29,7 +29,7 @@ const (
 	ErrLeaseLost Kind = "lease_lost"
 	// ErrConflict means that the name is in use with another limit, or as another kind of lock.
 	ErrConflict Kind = "conflict"
-	// ErrUnsupported means that a node is too old for this library or this call.
+	// ErrUnsupported means that a node is too old for this library, or that a [Weight] needs a finished upgrade.
 	ErrUnsupported Kind = "unsupported"
 	// ErrAuth means that the cluster rejects the client token.
 	ErrAuth Kind = "auth"

@@ -38,6 +38,8 @@ type Event struct {
 	Context context.Context
 	// Unavailable says that the error of an EventFailed is [ErrUnavailable].
 	Unavailable bool
+	// Weight is the call's [Weight], or 1 without one, in an EventAsked, EventAcquired or EventFailed. Otherwise it is 0.
+	Weight int
 
 	keys *[]string // a pointer keeps events comparable
 }

@@ -49,6 +49,23 @@ func Example() {
 	// Output: using encoder 0
 }
 
+func ExampleWeight() {
+	broker, err := ticketing.FromConfig("")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer broker.Close()
+
+	err = broker.WithLock(context.Background(), "gpu", func(ctx context.Context, ticket *ticketing.Ticket) error {
+		fmt.Println("training on", ticket.Slots())
+		return nil
+	}, ticketing.Semaphore(8), ticketing.Weight(3))
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: training on [0 1 2]
+}
+
 func ExampleBroker_TryLock() {
 	broker, err := ticketing.FromConfig("")
 	if err != nil {

@@ -23,6 +23,8 @@ type KeyState struct {
 	BlockedBy string
 	// Version changes whenever the holders do.
 	Version uint64
+	// InUse is the sum of all holders' weights, so for a semaphore it is the number of permits in use.
+	InUse int
 }
 
 // A Holder is one grant of a key.
@@ -35,17 +37,20 @@ type Holder struct {
 	Shared                 bool
 	// Limit is 0 unless the holder has a semaphore's permit, whose number is Slot.
 	Limit, Slot int
+	// Weight is the number of its permits, of which Slot is the lowest. It is 1 for a lock or a reader.
+	Weight int
 }
 
 func newKeyState(key string, s *wire.State) *KeyState {
 	state := &KeyState{
 		Key: key, HolderCount: int(s.HolderCount), Waiting: int(s.Waiting), BlockedBy: s.BlockedBy, Version: s.Version,
+		InUse: int(s.InUse),
 	}
 	for _, h := range s.Holders {
 		holder := Holder{
 			Token: h.Token, Name: h.Name, Note: h.Note, Keys: h.Keys, Shared: h.Limit == wire.SharedLimit,
 			Held: time.Duration(h.HeldMS) * time.Millisecond, LeaseLeft: time.Duration(h.LeftMS) * time.Millisecond,
-			Lease: seconds(uint16(h.Lease)),
+			Lease: seconds(uint16(h.Lease)), Weight: int(h.Weight),
 		}
 		if !holder.Shared {
 			holder.Limit, holder.Slot = int(h.Limit), int(h.Slot)
@@ -111,9 +116,9 @@ func (b *Broker) poll(ctx context.Context, key string, version, token uint64, li
 	return nil, interrupted(ctx, fmt.Sprintf("inspecting %q", key))
 }
 
-// Adopt takes over a grant that another program has detached, and restarts its lease. It fails with
-// [ErrLeaseLost] if the token no longer holds the key. Of the options it uses only [Lease], which cannot shorten
-// the grant's own, [AutoExtend], [AutoExtendFor] and [ConfirmRelease].
+// Adopt takes over a grant that another program has detached, with all of its keys or slots, and restarts its lease.
+// It fails with [ErrLeaseLost] if the token no longer holds the key. Of the options it uses only [Lease], which cannot
+// shorten the grant's own, [AutoExtend], [AutoExtendFor] and [ConfirmRelease].
 func (b *Broker) Adopt(ctx context.Context, key string, token uint64, options ...Option) (*Ticket, error) {
 	r, invalidOption := b.newRequest(ctx, []string{key}, append([]Option{Lease(time.Second)}, options...))
 	if invalidOption != nil {
@@ -184,11 +189,11 @@ answers:
 	if err.State != nil {
 		own := *err.State // Other timeouts share the inspection.
 		own.Holders, err.State = slices.Clone(own.Holders), &own
-		err.message += ": " + err.State.describe(r.shared)
+		err.message += ": " + err.State.describe(&r.frame)
 	}
 }
 
-func (s *KeyState) describe(toReader bool) string {
+func (s *KeyState) describe(asked *wire.Acquire) string {
 	if len(s.Holders) == 0 {
 		return fmt.Sprintf("%q is reserved by a key set that waits for %q", s.Key, s.BlockedBy)
 	}
@@ -200,7 +205,10 @@ func (s *KeyState) describe(toReader bool) string {
 	if s.HolderCount > 1 {
 		text += fmt.Sprintf(", and by %d more", s.HolderCount-1)
 	}
-	if toReader && h.Shared && s.Waiting > 0 {
+	if h.Limit != 0 && (asked.Weight > 1 || s.InUse != s.HolderCount) {
+		text += fmt.Sprintf("; %d of %d permits are in use, and this call needs %d", s.InUse, h.Limit, max(asked.Weight, 1))
+	}
+	if asked.Limit == wire.SharedLimit && h.Shared && s.Waiting > 0 {
 		text += "; a waiting writer stops later readers"
 	}
 	return text

@@ -22,6 +22,7 @@ type options struct {
 	lease       time.Duration
 	budget      time.Duration
 	limit       *int
+	weight      *int
 	maxWaiting  *int
 	shared      bool
 	otherLimits bool
@@ -55,8 +56,16 @@ func MinWorkBudget(d time.Duration) Option { return func(o *options) { o.budget 
 // Shared asks to be one of the key's readers, which exclude only writers.
 func Shared() Option { return func(o *options) { o.shared = true } }
 
-// Semaphore asks for one of limit permits, from 1 to 10,000. All users of the key must give the same limit.
+// Semaphore asks for one of limit permits, or for several with [Weight]. The limit is from 1 to 10,000, and all users
+// of the key must give the same one.
 func Semaphore(limit int) Option { return func(o *options) { o.limit = &limit } }
+
+// Weight asks for n permits of a [Semaphore], from 1 to its limit. The default is 1. The call gets all of them or none,
+// under one lease and one fencing token, and later calls wait behind it. [Ticket.Slots] says which permits it got.
+//
+// The call fails with [ErrInvalidInput] for another n or without Semaphore. Above 1, it fails with [ErrUnsupported]
+// until the cluster's upgrade to 2.0 is finished.
+func Weight(n int) Option { return func(o *options) { o.weight = &n } }
 
 // AllowOtherLimits lets a [Semaphore] request wait among holders with another limit, instead of failing with
 // [ErrConflict]. Use it while a deployment changes the limit.
@@ -131,6 +140,10 @@ func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) 
 		return r, invalid("limit", *r.limit, "from 1 to 10000")
 	case r.limit != nil && r.shared:
 		return r, invalid("limit", *r.limit, "absent for a reader; use Semaphore or Shared, not both")
+	case r.weight != nil && r.limit == nil:
+		return r, invalid("weight", *r.weight, "absent for a lock or a reader; add Semaphore, or omit Weight")
+	case r.weight != nil && (*r.weight < 1 || *r.weight > *r.limit):
+		return r, invalid("weight", *r.weight, fmt.Sprintf("from 1 to the limit of %d", *r.limit))
 	case r.limit == nil && r.otherLimits:
 		return r, invalid("limit", nil, "set with Semaphore if AllowOtherLimits is used")
 	case len(f.Keys) > 1 && (r.limit != nil || r.shared):
@@ -139,6 +152,9 @@ func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) 
 		f.Limit = wire.SharedLimit
 	case r.limit != nil:
 		f.Limit = uint16(*r.limit)
+	}
+	if r.weight != nil {
+		f.Weight = uint16(*r.weight)
 	}
 	f.OtherLimits, f.Note = r.otherLimits, r.note
 	if t, ok := ctx.Value(ticketKey{}).(*Ticket); ok {

@@ -41,6 +41,11 @@ func newStandIn(keys []string, token uint64, options []Option) (*Ticket, *Error)
 		return nil, invalid("token", token, "from 1 to 2^62 - 1")
 	}
 	t := &Ticket{keys: r.frame.Keys, token: token, limit: r.frame.Limit, lease: r.frame.Lease}
+	if r.frame.Weight > 1 {
+		for slot := range int(r.frame.Weight) {
+			t.slots = append(t.slots, slot)
+		}
+	}
 	b.engine.start(0, nil)
 	b.engine.hold(noCall, t, &r, t.Lease())
 	return t, nil

@@ -18,6 +18,7 @@ type Ticket struct {
 	token   uint64
 	limit   uint16
 	slot    int
+	slots   []int // nil unless the weight is above 1
 	lease   uint16
 	domain  wire.Domain
 	confirm bool
@@ -41,7 +42,17 @@ func (t *Ticket) Keys() []string { return slices.Clone(t.keys) }
 func (t *Ticket) Token() uint64 { return t.token }
 
 // Slot returns the number of a semaphore's permit, from 0 to its limit minus 1. For other tickets, ok is false.
+// With a [Weight], it is only the lowest of [Ticket.Slots].
 func (t *Ticket) Slot() (slot int, ok bool) { return t.slot, isSemaphore(t.limit) }
+
+// Slots returns the numbers of all of the ticket's permits, in rising order. They need not be adjacent. It returns nil
+// unless the ticket is a semaphore's. Fence each slot separately, as the package fencing does.
+func (t *Ticket) Slots() []int {
+	if t.slots == nil && isSemaphore(t.limit) {
+		return []int{t.slot}
+	}
+	return slices.Clone(t.slots)
+}
 
 // Shared reports whether the ticket is a reader's.
 func (t *Ticket) Shared() bool { return t.limit == wire.SharedLimit }

@@ -1,9 +1,9 @@
 // Package fencing makes PostgreSQL, MySQL or MariaDB reject the writes of a holder that has outlived its lease.
 //
-// The database keeps a mark for each key: the highest fencing token that has written under it. [Transaction] takes a
-// lock and commits one fenced transaction under it. If you manage the transaction yourself, call [Advance] first in it,
-// and release the lock only after the commit or the rollback. The table and its locks are the same as in the other
-// ticketing libraries, so programs in several languages can share them.
+// The database keeps a mark for each key, and for each slot of a semaphore: the highest fencing token that has written
+// under it. [Transaction] takes a lock and commits one fenced transaction under it. If you manage the transaction
+// yourself, call [Advance] first in it, and release the lock only after the commit or the rollback. The table and its
+// locks are the same as in the other ticketing libraries, so programs in several languages can share them.
 package fencing
 
 import (
@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -19,6 +20,9 @@ const DefaultTable = "ticketing_marks"
 
 // A Grant is the part of a *ticketing.Ticket that fencing reads. If it also has a Lease method, that gives the default
 // of [IdleTimeout]. Otherwise its lease counts as 30 s.
+//
+// A type that copies or wraps a weighted ticket must also have its method Slots() []int. Otherwise only the lowest
+// slot is fenced, which is all that Slot names.
 type Grant interface {
 	Keys() []string
 	Token() uint64
@@ -145,7 +149,7 @@ func marksOf(tx any, grant Grant, o options) (m marks, err error) {
 	m = marks{options: o, grant: grant, keys: markKeys(grant), token: grant.Token()}
 	m.mysql = o.mysql || usesMySQL(tx)
 	if m.runner, err = runnerFor(tx); err == nil && (len(m.keys) == 0 || m.token == 0 || m.token >= 1<<62) {
-		err = fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", m.token, m.keys)
+		err = fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", m.token, m.name())
 	}
 	return m, err
 }
@@ -158,6 +162,9 @@ func (m marks) advance(ctx context.Context) error {
 	return postgresMarks{m}.advance(ctx)
 }
 
+// name stands for all marks in a message. It omits the slots, of which there can be thousands.
+func (m marks) name() string { return strings.Join(m.grant.Keys(), " ") }
+
 func cannotLock(key string, err error) error {
 	return fmt.Errorf("fencing: cannot lock the mark of %q: %w", key, err)
 }
@@ -165,9 +172,16 @@ func cannotLock(key string, err error) error {
 // markKeys returns a grant's marks in the order that every library uses, so that row locks cannot deadlock.
 func markKeys(grant Grant) []string {
 	keys := slices.Clone(grant.Keys())
-	if slot, ok := grant.Slot(); ok {
-		for i, key := range keys {
-			keys[i] = fmt.Sprint(key, " ", slot) // Tokens rise per slot, and no key contains a space.
+	if lowest, isPermit := grant.Slot(); isPermit {
+		slots := []int{lowest}
+		if weighted, ok := grant.(interface{ Slots() []int }); ok {
+			slots = append(slots, weighted.Slots()...)
+		}
+		keys = nil
+		for _, key := range grant.Keys() {
+			for _, slot := range slots {
+				keys = append(keys, fmt.Sprint(key, " ", slot)) // Tokens rise per slot, and no key contains a space.
+			}
 		}
 	}
 	slices.Sort(keys)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"go/build"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +56,33 @@ func TestBadArgumentsRunNoStatement(t *testing.T) {
 	} {
 		if err == nil {
 			t.Errorf("%s was accepted", name)
+		}
+	}
+}
+
+// A permit describes a semaphore's ticket without its Slots.
+type permit struct{ grant }
+
+func (permit) Slot() (int, bool) { return 2, true }
+
+type weighted struct {
+	permit
+	slots []int
+}
+
+func (w weighted) Slots() []int { return w.slots }
+
+func TestEachSlotHasAMarkInTheOrderOfText(t *testing.T) {
+	keys := markKeys(weighted{permit{7}, []int{2, 9, 10}})
+	if want := []string{"key 10", "key 2", "key 9"}; !slices.Equal(keys, want) {
+		t.Errorf("got %q, want %q", keys, want)
+	}
+}
+
+func TestAPermitThatListsNoSlotsHasTheMarkOfItsOneSlot(t *testing.T) {
+	for _, g := range []Grant{permit{7}, weighted{permit{7}, nil}} {
+		if keys := markKeys(g); !slices.Equal(keys, []string{"key 2"}) {
+			t.Errorf("%T: got %q", g, keys)
 		}
 	}
 }

@@ -19,6 +19,8 @@ import (
 const (
 	mysqlColumns  = " (`key` VARBINARY(255) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB"
 	mysqlKeyBytes = 255
+	// A read opens the table once for each key, so the thousands of a large weight need several reads.
+	mysqlKeysPerRead = 100
 )
 
 // The statements of mysqlMarks spell the keys in hex, which needs no round trip to prepare them, and is independent of
@@ -80,7 +82,7 @@ func (m mysqlMarks) lock(ctx context.Context, seen []sql.Null[uint64], floor uin
 	if m.grant.Shared() {
 		return m.lockAsReader(ctx, seen)
 	}
-	rows := m.list(func(key string) string { return fmt.Sprintf("(X'%x', %d)", key, floor) })
+	rows := list(m.keys, func(key string) string { return fmt.Sprintf("(X'%x', %d)", key, floor) })
 	// A hand-made table may keep its tokens as text, where 5 is above 10.
 	err := m.run(ctx, fmt.Sprintf("INSERT INTO %s (`key`, token) VALUES %s"+
 		" ON DUPLICATE KEY UPDATE token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), %d)", m.table, rows, floor))
@@ -152,15 +154,20 @@ func (m mysqlMarks) read(ctx context.Context, clause string) ([]sql.Null[uint64]
 	for i := range marks {
 		results[i] = &marks[i]
 	}
-	err := m.run(ctx, "SELECT "+m.list(func(key string) string {
-		return fmt.Sprintf("(SELECT token FROM %s WHERE `key` = X'%x'%s)", m.table, key, clause)
-	}), results...)
-	return marks, err
+	for keys := range slices.Chunk(m.keys, mysqlKeysPerRead) {
+		if err := m.run(ctx, "SELECT "+list(keys, func(key string) string {
+			return fmt.Sprintf("(SELECT token FROM %s WHERE `key` = X'%x'%s)", m.table, key, clause)
+		}), results[:len(keys)]...); err != nil {
+			return nil, err
+		}
+		results = results[len(keys):]
+	}
+	return marks, nil
 }
 
-func (m mysqlMarks) list(item func(key string) string) string {
-	items := make([]string, len(m.keys))
-	for i, key := range m.keys {
+func list(keys []string, item func(key string) string) string {
+	items := make([]string, len(keys))
+	for i, key := range keys {
 		items[i] = item(key)
 	}
 	return strings.Join(items, ", ")
@@ -173,12 +180,11 @@ func (m mysqlMarks) run(ctx context.Context, statement string, results ...any) (
 	} else {
 		_, err = m.exec(ctx, statement)
 	}
-	keys := strings.Join(m.keys, " ")
 	if mysqlCode(err) == codeRecordChanged {
 		// With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
-		return &StaleSnapshotError{keys}
+		return &StaleSnapshotError{m.name()}
 	} else if err != nil {
-		return cannotLock(keys, err)
+		return cannotLock(m.name(), err)
 	}
 	return nil
 }

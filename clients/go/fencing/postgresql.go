@@ -19,8 +19,10 @@ const (
 	// Each key takes its advisory lock and then its row before the next key, as in every library. A serializable
 	// block must not look at the table, or it would conflict with the sales of other keys.
 	// The look-up locks the row, so that nobody prunes it meanwhile.
+	// A slot's mark, which has a space, has no readers. Advisory locks on thousands would fill the server's lock table.
 	raiseMarks = `WITH ticketing_raised AS (INSERT INTO {table} AS mark (key, token)` +
 		` SELECT wanted.key, {token}::bigint FROM (VALUES {keys}) AS wanted (key) WHERE CASE` +
+		` WHEN strpos(wanted.key, ' ') > 0 THEN true` +
 		` WHEN {inBlock} AND current_setting('transaction_isolation') = 'serializable' THEN ` + awaitReaders +
 		` WHEN (SELECT true FROM {table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE)` +
 		` THEN true ELSE ` + awaitReaders + ` END` +
@@ -68,7 +70,7 @@ func (m postgresMarks) statement(template, token string, keys ...string) string 
 func (m postgresMarks) advance(ctx context.Context) error {
 	if m.inBlock {
 		if current, err := m.advanceAndGuard(ctx); err != nil || current == int64(len(m.keys)) {
-			return m.verdict(strings.Join(m.keys, " "), 0, err)
+			return m.verdict(m.name(), 0, err)
 		}
 	}
 	if !m.grant.Shared() {
@@ -111,7 +113,7 @@ func (m postgresMarks) raise(ctx context.Context) error {
 		parameters[i] = fmt.Sprintf("$%d::text", len(args))
 	}
 	var mark int64
-	key := strings.Join(m.keys, " ") // A statement that fails does not say at which key.
+	key := m.name() // A statement that fails does not say at which key.
 	err := m.queryRow(ctx, m.statement(raiseMarks+staleFirst, "$1", parameters...), args...).Scan(&mark, &key)
 	return m.verdict(key, mark, err)
 }

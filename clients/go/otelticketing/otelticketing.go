@@ -1,7 +1,7 @@
 // Package otelticketing reports a broker's locks to OpenTelemetry, under the same names as the other ticketing libraries.
 //
 //   - The span ticketing.acquire covers each wait for a lock, as a child of the span in the call's context. It has
-//     the attributes ticketing.key and ticketing.outcome.
+//     the attributes ticketing.key and ticketing.outcome, and ticketing.weight for a weight above 1.
 //   - The histogram ticketing.wait.duration has the attribute ticketing.outcome.
 //   - The histogram ticketing.hold.duration and the counter ticketing.leases.lost have no attributes.
 //
@@ -69,8 +69,12 @@ func (i instruments) record(e ticketing.Event) {
 // recordWait makes the span once the wait is over, so that a dropped event cannot leave one open.
 func (i instruments) recordWait(e ticketing.Event, outcome string) {
 	labelled := attribute.String("ticketing.outcome", outcome)
+	attributes := []attribute.KeyValue{attribute.String("ticketing.key", strings.Join(e.Keys(), ",")), labelled}
+	if e.Weight > 1 {
+		attributes = append(attributes, attribute.Int("ticketing.weight", e.Weight))
+	}
 	ctx, span := i.tracer.Start(e.Context, "ticketing.acquire", trace.WithTimestamp(e.Time.Add(-e.Duration)),
-		trace.WithAttributes(attribute.String("ticketing.key", strings.Join(e.Keys(), ",")), labelled))
+		trace.WithAttributes(attributes...))
 	if outcome != "granted" && outcome != "timeout" && outcome != "cancelled" {
 		span.SetStatus(codes.Error, outcome)
 	}

@@ -42,7 +42,7 @@ func TestWaitsHoldsAndLossesAreReported(t *testing.T) {
 	const wait = 50 * time.Millisecond
 	set := must(broker.LockAll(ctx, []string{"a", "b"}))
 	broker.TryLock(ctx, "a")
-	broker.TryLock(ctx, "a", ticketing.Semaphore(2))
+	broker.TryLock(ctx, "a", ticketing.Semaphore(2), ticketing.Weight(2))
 	cancelled, cancel := context.WithCancel(ctx)
 	go func() {
 		for must(node.Broker.Inspect(ctx, "b")).Waiting == 0 {
@@ -71,6 +71,9 @@ func TestWaitsHoldsAndLossesAreReported(t *testing.T) {
 		key, _ := labels.Value("ticketing.key")
 		outcome, _ := labels.Value("ticketing.outcome")
 		spans = append(spans, fmt.Sprint(key.AsString(), " ", outcome.AsString(), " ", span.Status.Code))
+		if weight, found := labels.Value("ticketing.weight"); found != (outcome.AsString() == "conflict") || found && weight.AsInt64() != 2 {
+			t.Errorf("a span has the wrong weight: %v", span.Attributes)
+		}
 		if span.Name != "ticketing.acquire" || span.InstrumentationScope.Name != "ticketing" || !span.Parent.Equal(parent.SpanContext()) {
 			t.Errorf("a span has the wrong name, scope or parent: %+v", span)
 		}

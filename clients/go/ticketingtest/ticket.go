@@ -9,6 +9,7 @@ import (
 
 // NewTicket returns a held ticket for a unit test, without a node. It locks nothing. Its time stands still, so it
 // ends only by Release, Detach or [Lose]. The options set its lease, and make it a reader's or a permit with slot 0.
+// With ticketing.Weight(n), it has the slots from 0 to n minus 1.
 func NewTicket(t testing.TB, key string, token uint64, options ...ticketing.Option) *ticketing.Ticket {
 	t.Helper()
 	return NewSetTicket(t, []string{key}, token, options...)

@@ -117,6 +117,17 @@ func TestAFailedStartSaysWhatToDo(t *testing.T) {
 	}
 }
 
+func TestATicketWithoutANodeHasASlotForEachPermit(t *testing.T) {
+	pool := ticketing.Semaphore(8)
+	for want, options := range map[string][]ticketing.Option{
+		"[]": nil, "[0]": {pool}, "[0 1 2]": {pool, ticketing.Weight(3)},
+	} {
+		if got := fmt.Sprint(ticketingtest.NewTicket(t, "gpu", 7, options...).Slots()); got != want {
+			t.Errorf("got the slots %s, want %s", got, want)
+		}
+	}
+}
+
 func TestATicketWithoutANodeIsHeldUntilItsRelease(t *testing.T) {
 	ticket := ticketingtest.NewTicket(t, "seat", 7, ticketing.Semaphore(2), ticketing.Lease(time.Second))
 	if _, permit := ticket.Slot(); !permit || ticket.Key() != "seat" || ticket.Token() != 7 || ticket.Remaining() != time.Second {

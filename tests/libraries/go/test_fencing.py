@@ -86,6 +86,21 @@ def test_the_marks_are_those_of_every_library(go, db, schema):
     check_vectors(go, db.execute, lambda: marks(db), schema)
 
 
+def check_the_largest_weight(go, read_marks):
+    go("describe", keys=["pool"], token="7", slot=0, slots=list(range(10_000)))
+    assert [go("begin"), go("commit")] == ["ok", "ok"]
+    assert read_marks() == {f"pool {slot}": 7 for slot in range(10_000)}
+    go("describe", keys=["pool"], token="9", slot=9999)
+    assert [go("begin"), go("commit")] == ["ok", "ok"]
+    go("describe", keys=["pool"], token="8", slot=0, slots=list(range(10_000)))
+    assert go("begin") == "stale pool 9999 9"
+
+
+@pytest.mark.parametrize("go", ["pq", "pgx"], indirect=True)
+def test_an_own_transaction_fences_the_largest_weight(go, db):
+    check_the_largest_weight(go, lambda: marks(db))
+
+
 def test_only_a_transaction_is_fenced_and_a_database_error_is_returned(go, db):
     go("describe", keys=["seat"], token="7")
     assert "not an open transaction" in go("without a transaction")
@@ -144,6 +159,10 @@ class TestAnOwnTransactionOnMySQL:
         assert go("schema", mysql=True) == marks_schema("mysql")
         for schema in MARKS["schemas"]["mysql"]:
             check_vectors(go, db.run, db.marks, schema)
+
+    @pytest.mark.parametrize("go", ["sql"], indirect=True)
+    def test_it_fences_the_largest_weight(self, go, db):
+        check_the_largest_weight(go, db.marks)
 
     @pytest.mark.parametrize("shared", [False, True])
     def test_an_old_snapshot_is_refused_and_a_repeat_works(self, go, db, shared):

@@ -93,6 +93,7 @@ func leadOneTerm(ctx context.Context, broker *ticketing.Broker, db *gorm.DB, nam
 
 func others(ctx context.Context, broker *ticketing.Broker) {
 	must(0, export(ctx, broker, context.Context.Err))
+	must(0, train(ctx, broker))
 	fmt.Println(report(ctx, broker))
 	held := must(broker.Lock(ctx, "report"))
 	fmt.Println(report(ctx, broker))
@@ -169,7 +170,8 @@ def examples(module):
 
 def test_the_other_examples_work(examples, module):
     output = run_on_a_cluster(examples, "others", cwd=module)
-    assert output == f"writing the report\n200\n423\n503\n{blocks('text')[1]}the job ran\n"
+    _, training, backup = blocks("text")
+    assert output == f"{training}writing the report\n200\n423\n503\n{backup}the job ran\n"
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ type call struct {
 	Token, TLS, Name, Config    string
 	Key, Note                   string
 	Keys                        []string
-	Limit, Inside               *int
+	Limit, Weight, Inside       *int
 	Shared                      bool
 	MaxWaiting                  *int          `json:"max_waiting"`
 	AllowOtherLimits            bool          `json:"allow_other_limits"`
@@ -247,6 +247,9 @@ func (c *call) options() []ticketing.Option {
 	if c.Limit != nil {
 		options = append(options, ticketing.Semaphore(*c.Limit))
 	}
+	if c.Weight != nil {
+		options = append(options, ticketing.Weight(*c.Weight))
+	}
 	if c.MaxWaiting != nil {
 		options = append(options, ticketing.MaxWaiting(*c.MaxWaiting))
 	}
@@ -269,7 +272,7 @@ func (c *call) keep(t *ticketing.Ticket, err error) (object, error) {
 	objects.Store(c.ID, t)
 	return object{
 		"token": fmt.Sprint(t.Token()), "key": t.Key(), "keys": t.Keys(), "domain": t.Domain(),
-		"shared": t.Shared(), "slot": orNull(t.Slot()),
+		"shared": t.Shared(), "slot": orNull(t.Slot()), "slots": append([]int{}, t.Slots()...),
 	}, nil
 }
 
@@ -315,10 +318,13 @@ func describeState(state *ticketing.KeyState, err error) (object, error) {
 	for _, h := range state.Holders {
 		holders = append(holders, object{
 			"token": fmt.Sprint(h.Token), "name": h.Name, "note": h.Note, "shared": h.Shared,
-			"slot": orNull(h.Slot, h.Limit != 0),
+			"slot": orNull(h.Slot, h.Limit != 0), "weight": h.Weight,
 		})
 	}
-	return object{"holders": holders, "waiting": state.Waiting, "blocked_by": orNull(state.BlockedBy, state.BlockedBy != "")}, nil
+	return object{
+		"holders": holders, "in_use": state.InUse, "waiting": state.Waiting,
+		"blocked_by": orNull(state.BlockedBy, state.BlockedBy != ""),
+	}, nil
 }
 
 func orNull(value any, present bool) any {

@@ -16,6 +16,7 @@ const (
 	MaxWaitSeconds  = 255
 	MaxLeaseSeconds = 250
 	MaxPermits      = 10_000
+	MaxMaskDigits   = MaxPermits / 4
 	MaxHolds        = 32
 	MaxNoteBytes    = 256
 	MaxNameBytes    = 64
@@ -30,6 +31,8 @@ const (
 	SharedLimit = 65_535
 	// OwnerBit is set in every owner and in no fencing token.
 	OwnerBit = 1 << 63
+	// WeightsBit in the token of an inspection asks for weights. Without it, a weighted grant cannot be adopted.
+	WeightsBit = 1 << 63
 	// AtOnce is the version that asks for a key's state without waiting for a change.
 	AtOnce = 1<<64 - 1
 )
@@ -47,6 +50,30 @@ func ValidNote(note string) bool {
 // ValidToken reports whether token can be a fencing token.
 func ValidToken(token uint64) bool {
 	return token >= 1 && token <= MaxToken
+}
+
+// parseMask returns the slots of a mask in rising order. The mask is lower-case hex, and its bit N is slot N.
+func parseMask(mask string) (slots []int, valid bool) {
+	if mask == "" || len(mask) > MaxMaskDigits {
+		return nil, false
+	}
+	for i := range len(mask) {
+		digit := strings.IndexByte("0123456789abcdef", mask[len(mask)-1-i])
+		if digit < 0 {
+			return nil, false
+		}
+		for bit := range 4 {
+			if digit>>bit&1 == 1 {
+				slots = append(slots, 4*i+bit)
+			}
+		}
+	}
+	return slots, true
+}
+
+// SlotsFit reports whether slots, in rising order, can be those of a grant with this weight and limit.
+func SlotsFit(slots []int, weight, limit int) bool {
+	return weight > 0 && len(slots) == weight && slots[weight-1] < limit
 }
 
 // ValidAddress reports whether address is a host:port as nodes write it.

@@ -28,7 +28,8 @@ type Banner struct {
 	Node   string // the node's own client address
 	Nonce  string
 
-	Complete   bool // the node supports every frame and option that this library sends
+	Complete   bool // the node supports every frame and option that this library needs
+	Weights    bool // the node understands WeightsBit
 	Leaderless bool // the node has known no serving leader for 2 s
 }
 
@@ -59,7 +60,7 @@ func ParseBanner(line string) (Banner, error) {
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
 	b.Complete = has["x"] && has["w"] && has["r"] && has["i"] && has["m"] && has["f"]
-	b.Leaderless = has["o"]
+	b.Weights, b.Leaderless = has["c"], has["o"]
 	return b, nil
 }
 

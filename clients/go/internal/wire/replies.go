@@ -17,6 +17,7 @@ const (
 	KeepAlive     Op = '\n'
 	Granted       Op = 'G'
 	Permit        Op = 'P'
+	Weighted      Op = 'Y'
 	Conflict      Op = 'K'
 	ConflictLimit Op = 'J'
 	Unsupported   Op = 'U'
@@ -34,6 +35,9 @@ const (
 	Failed        Op = 'E'
 )
 
+// IsGrant reports whether the reply gives its receiver a grant to release.
+func (op Op) IsGrant() bool { return op == Granted || op == Permit || op == Weighted }
+
 // MaxReplyBytes is the size of the longest reply.
 const MaxReplyBytes = 1 + 8 + MaxStateBytes + 1
 
@@ -42,7 +46,8 @@ type Reply struct {
 	Op       Op
 	ID       uint64 // the echoed owner, token or inspection id
 	Token    uint64 // of a grant
-	Slot     uint32
+	Slot     uint32 // of a permit, or the lowest of Slots
+	Slots    []int  // of a weighted grant, in rising order
 	WaitedMS uint32
 	Limit    uint16
 	Text     string // the key, the address or the reason
@@ -51,16 +56,17 @@ type Reply struct {
 
 // State is the text of an S frame.
 type State struct {
-	Version, HolderCount, Waiting uint64
-	BlockedBy                     string
-	Holders                       []Holder
+	Version, HolderCount, InUse, Waiting uint64
+	BlockedBy                            string
+	Holders                              []Holder
 }
 
 // Holder is one grant in a State.
 type Holder struct {
-	Token, HeldMS, LeftMS, Lease, Limit, Slot uint64
-	Name, Note                                string
-	Keys                                      []string
+	Token, HeldMS, LeftMS, Lease, Limit, Slot, Weight uint64
+	Name, Note                                        string
+	Keys                                              []string
+	Slots                                             []int // of a weighted grant, if the inspection named its token
 }
 
 // layout returns the size of a reply's opcode and integers, and the greatest size of its text.
@@ -70,6 +76,8 @@ func layout(op Op) (header, text int) {
 		return 21, MaxKeyBytes
 	case Permit:
 		return 25, MaxKeyBytes
+	case Weighted:
+		return 21, MaxKeyBytes + 1 + MaxMaskDigits
 	case ConflictLimit:
 		return 11, MaxKeyBytes
 	case Conflict, Unsupported, Timeout, Busy, QueueFull, NotLeading, Released, Extended, NotHeld, Denied:
@@ -121,11 +129,18 @@ func (r *Reply) parse(integers []byte) error {
 		return require(ValidAddress(r.Text), "an invalid address")
 	case Failed:
 		return require(r.Text != "", "no reason")
-	case Granted, Permit:
+	case Granted, Permit, Weighted:
 		r.Token, r.ID = be.Uint64(integers), be.Uint64(integers[8:])
 		r.WaitedMS = be.Uint32(integers[len(integers)-4:])
 		if r.Op == Permit {
 			r.Slot = be.Uint32(integers[16:])
+		}
+		if r.Op == Weighted {
+			key, mask, _ := strings.Cut(r.Text, " ")
+			if r.Slots, _ = parseMask(mask); len(r.Slots) == 0 {
+				return errors.New("an invalid mask of slots")
+			}
+			r.Text, r.Slot = key, uint32(r.Slots[0])
 		}
 		if !ValidToken(r.Token) {
 			return errors.New("an invalid fencing token")
@@ -163,15 +178,27 @@ func parseState(text string) (key string, state *State) {
 		valid = valid && err == nil
 		return n
 	}
+	count, inUse, differs := strings.Cut(fields[2], " ")
+	if !differs {
+		inUse = count
+	}
 	state = &State{
-		Version: number(fields[1], 64), HolderCount: number(fields[2], 31), Waiting: number(fields[3], 31),
-		BlockedBy: fields[4],
+		Version: number(fields[1], 64), HolderCount: number(count, 31), InUse: number(inUse, 31),
+		Waiting: number(fields[3], 31), BlockedBy: fields[4],
 	}
 	for f := fields[keyFields:]; len(f) > 0; f = f[holderFields:] {
+		slot, rest, weighted := strings.Cut(f[5], " ")
 		// 43 bits of milliseconds fit a time.Duration.
 		h := Holder{
 			Token: number(f[0], 62), HeldMS: number(f[1], 43), LeftMS: number(f[2], 43),
-			Lease: number(f[3], 16), Limit: number(f[4], 16), Slot: number(f[5], 16), Name: f[6], Note: f[7],
+			Lease: number(f[3], 16), Limit: number(f[4], 16), Slot: number(slot, 16), Weight: 1, Name: f[6], Note: f[7],
+		}
+		if weighted {
+			weight, mask, _ := strings.Cut(rest, " ")
+			slots, isMask := parseMask(mask)
+			h.Weight, h.Slots = number(weight, 16), slots
+			valid = valid && isMask && h.Weight >= 1 && h.Weight <= h.Limit && h.Limit <= MaxPermits &&
+				(slots == nil || SlotsFit(slots, int(h.Weight), int(h.Limit)) && slots[0] == int(h.Slot))
 		}
 		if f[8] != "" {
 			h.Keys = strings.Split(f[8], " ")

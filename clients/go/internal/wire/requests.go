@@ -15,6 +15,7 @@ type Acquire struct {
 	WaitMS      uint32 // if not 0, the exact wait, of which Wait is the rounded form
 	Owner       uint64
 	Limit       uint16
+	Weight      uint16 // the number of permits, which is sent only if it is above 1
 	First, Now  uint64 // microseconds on the client's elapsed clock
 	Keys        []string
 	OtherLimits bool
@@ -59,6 +60,10 @@ func (a *Acquire) appendOptions(b []byte) []byte {
 	for _, token := range a.Holds {
 		begin('h')
 		b = strconv.AppendUint(b, token, 10)
+	}
+	if a.Weight > 1 {
+		begin('c')
+		b = strconv.AppendUint(b, uint64(a.Weight), 10)
 	}
 	if a.Note != "" {
 		begin('n')

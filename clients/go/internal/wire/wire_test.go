@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/hex"
 	"encoding/json"
 	"math/rand/v2"
@@ -30,6 +31,9 @@ type example struct {
 	Keys                                                              []string
 	Token                                                             json.RawMessage
 	ID, Owner, Wait, Lease, Limit, Slot, Version, Waiting             number
+	Weight                                                            number
+	Slots                                                             []int
+	InUse                                                             number `json:"in_use"`
 	Holds                                                             []number
 	Standalone                                                        bool
 	Fields                                                            *example
@@ -119,18 +123,19 @@ func TestGoldenRequests(t *testing.T) {
 			a.Holds = append(a.Holds, uint64(token))
 		}
 		want := e.bytes()
-		if e.Name == "a permit" { // This one is for a server without options.
+		if e.Name == "a permit" { // This library always sends a permit's options.
 			want = append(want[:len(want)-1], "\r\n"...)
 		}
 		check(e, a.Append(nil), want)
 	}
-	for _, e := range golden(t, "golden_scheduling", "inspections") {
+	for _, e := range golden(t, "golden_scheduling", "inspections", "inspections_with_weights") {
 		check(e, AppendInspect(nil, uint64(e.ID), uint64(e.Version), e.token(), e.Key), e.bytes())
 	}
 }
 
 func goldenReplies(t testing.TB) []example {
-	return append(golden(t, "golden", "replies"), golden(t, "golden_scheduling", "replies", "replies_to_options", "states")...)
+	return append(golden(t, "golden", "replies"),
+		golden(t, "golden_scheduling", "replies", "replies_to_options", "states", "replies_with_weights", "states_with_weights")...)
 }
 
 func TestGoldenReplies(t *testing.T) {
@@ -152,21 +157,71 @@ func TestGoldenReplies(t *testing.T) {
 		} else {
 			want.Token = e.token()
 		}
+		if want.Op == Weighted {
+			want.Slot, want.Slots = uint32(e.Slots[0]), e.Slots
+		}
 		if want.Op == Inspected {
-			want.State = &State{uint64(e.Version), uint64(e.HolderCount), uint64(e.Waiting), e.BlockedBy, nil}
+			want.State = &State{
+				uint64(e.Version), uint64(e.HolderCount), uint64(cmp.Or(e.InUse, e.HolderCount)), uint64(e.Waiting), e.BlockedBy, nil,
+			}
 		}
 		for _, h := range e.Holders {
 			want.State.Holders = append(want.State.Holders, Holder{
-				h.token(), uint64(h.Held), uint64(h.Left), uint64(h.LeaseS), uint64(h.Limit), uint64(h.Slot), h.Name, h.Note, h.Keys,
+				h.token(), uint64(h.Held), uint64(h.Left), uint64(h.LeaseS), uint64(h.Limit), uint64(h.Slot),
+				uint64(max(h.Weight, 1)), h.Name, h.Note, append([]string(nil), h.Keys...), append([]int(nil), h.Slots...),
 			})
 		}
 		if err != nil || size != len(frame) || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v (%d bytes, %v), want %+v", e.Name, got, size, err, want)
 		}
 	}
-	for _, e := range golden(t, "golden", "bad_replies") {
+	for _, e := range append(golden(t, "golden", "bad_replies"), golden(t, "golden_scheduling", "bad_replies_with_weights")...) {
 		if _, _, err := Decode(e.bytes()); err == nil {
 			t.Errorf("%s: accepted", e.Name)
+		}
+	}
+}
+
+func TestAWeightIsSentOnlyAboveOne(t *testing.T) {
+	for weight, want := range []string{"\rw5 o nx\n", "\rw5 o nx\n", "\rw5 o c2 nx\n"} {
+		a := Acquire{Limit: 8, Weight: uint16(weight), WaitMS: 5, Keys: []string{"gpu"}, OtherLimits: true, Note: "x"}
+		if got := string(a.Append(nil)); !strings.HasSuffix(got, "gpu"+want) {
+			t.Errorf("weight %d: got %q", weight, got)
+		}
+	}
+}
+
+func TestAMaskHasAtMostTheLargestLimit(t *testing.T) {
+	decode := func(text string) (Reply, error) {
+		reply, _, err := Decode(append(be.AppendUint64([]byte{'Y'}, 7), "12345678\x00\x00\x00\x09"+text+"\n"...))
+		return reply, err
+	}
+	all := strings.Repeat("f", MaxMaskDigits)
+	if r, err := decode(strings.Repeat("k", MaxKeyBytes) + " " + all); err != nil || len(r.Slots) != MaxPermits {
+		t.Errorf("got %d slots (%v)", len(r.Slots), err)
+	}
+	for _, bad := range []string{"gpu 0", "gpu f" + all} {
+		if _, err := decode(bad); err == nil {
+			t.Errorf("%.20q was accepted", bad)
+		}
+	}
+}
+
+func TestAStateHasWeights(t *testing.T) {
+	parse := func(slot string) *State {
+		_, state := parseState("gpu\r1\r1 3\r0\r\r7\r0\r0\r30\r8\r" + slot + "\rname\r\r")
+		return state
+	}
+	for field, slots := range map[string][]int{"1 3 0": nil, "1 3 26": {1, 2, 5}} {
+		s := parse(field)
+		if s == nil || s.HolderCount != 1 || s.InUse != 3 || s.Holders[0].Slot != 1 || s.Holders[0].Weight != 3 ||
+			!reflect.DeepEqual(s.Holders[0].Slots, slots) {
+			t.Errorf("%q: got %+v", field, s)
+		}
+	}
+	for _, bad := range []string{"1 3", "1 0 0", "1 9 0", "1 3 6", "1 3 106", "0 3 26", "1 3 26 0"} {
+		if s := parse(bad); s != nil {
+			t.Errorf("%q was accepted as %+v", bad, s)
 		}
 	}
 }

@@ -20,12 +20,13 @@ type command struct {
 	Driver, URL, Config string
 	Swallow, PgBouncer  bool
 	Keys                []string
-	Limit               int
+	Limit, Weight       int
 	Shared, MySQL       bool
 	IdleMS              *int   `json:"idle_ms"`
 	LeaseMS             int    `json:"lease_ms"`
 	Token               uint64 `json:",string"`
 	Slot                *int
+	Slots               []int
 }
 
 func (c command) options() (options []fencing.Option) {
@@ -56,6 +57,8 @@ func (g describedGrant) Slot() (int, bool) {
 	}
 	return *g.c.Slot, true
 }
+
+func (g describedGrant) Slots() []int { return g.c.Slots }
 
 func must[T any](value T, err error) T {
 	if err != nil {

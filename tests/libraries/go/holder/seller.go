@@ -118,7 +118,7 @@ func (s *sale) run(broker *ticketing.Broker, block block, handle any, c command)
 	if c.Shared {
 		terms = append(terms, ticketing.Shared())
 	} else if c.Limit > 0 {
-		terms = append(terms, ticketing.Semaphore(c.Limit))
+		terms = append(terms, ticketing.Semaphore(c.Limit), ticketing.Weight(cmp.Or(c.Weight, 1)))
 	}
 	report("ended", event{}, block(s, fencing.LockAll(broker, c.Keys, terms...), handle, c.options()))
 }
