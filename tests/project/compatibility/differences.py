@@ -23,7 +23,7 @@ class Break(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Explained(msgspec.Struct, forbid_unknown_fields=True):
-    kind: Literal["private name", "message for people", "earlier release", "break"]
+    kind: Literal["private name", "message for people", "earlier release", "addition", "break"]
     why: str
     """For a break, its `step`."""
     file: str
@@ -38,7 +38,10 @@ class Failure(Explained):
 
 
 class Edit(Explained):
-    """A change to a released test, without which it would not compile or would stop before its other checks."""
+    """A change to a released test, without which it would not compile or would stop before its other checks.
+
+    Its `file` may be a glob.
+    """
 
     old: str
     new: str
@@ -72,13 +75,14 @@ class Differences(msgspec.Struct, forbid_unknown_fields=True):
         """Edit the released tests in `tree`, and return a problem for each stale entry."""
         problems = []
         for each in self.edits:
-            text = _read(tree / each.file)
-            if each.old not in text:
+            files = [file for file in tree.glob(each.file) if each.old in _read(file)]
+            if not files:
                 problems.append(f"stale entry: the released {each.file} does not contain {each.old!r}")
-            elif each.old in _read(project / each.file):
+            elif any(each.old in _read(project / file.relative_to(tree)) for file in files):
                 problems.append(f"stale entry: the current {each.file} still works with {each.old!r}")
             else:
-                (tree / each.file).write_text(text.replace(each.old, each.new))
+                for file in files:
+                    file.write_text(_read(file).replace(each.old, each.new))
         return problems
 
     def judge(self, report: Path, folders: list[str]) -> list[str]:
