@@ -129,9 +129,11 @@ fn time(call: &Value, name: &str) -> Result<Duration, Failure> {
 
 fn shown(state: KeyState) -> Value {
     let holders = state.holders.iter().map(|one| {
-        json!({"token": one.token.to_string(), "name": one.name, "note": one.note, "shared": one.shared, "slot": one.slot})
+        json!({"token": one.token.to_string(), "name": one.name, "note": one.note, "shared": one.shared, "slot": one.slot,
+               "weight": one.weight})
     });
-    json!({"holders": holders.collect::<Value>(), "waiting": state.waiting, "blocked_by": state.blocked_by})
+    json!({"holders": holders.collect::<Value>(), "in_use": state.in_use, "waiting": state.waiting,
+           "blocked_by": state.blocked_by})
 }
 
 impl Driver {
@@ -198,6 +200,10 @@ impl Driver {
                 Some(calls) => lock.max_waiting(calls.try_into().unwrap_or(usize::MAX)),
                 None => lock,
             };
+            let lock = match call["weight"].as_u64() {
+                Some(weight) => lock.weight(weight.try_into().unwrap_or(u32::MAX)),
+                None => lock,
+            };
             lock.wait(wait).lease(lease).min_work_budget(budget).await?
         } else {
             broker.acquire(text(call, "key")?, wait, lease, budget).await?
@@ -208,7 +214,8 @@ impl Driver {
     fn keep(&self, call: &Value, ticket: Ticket) -> Result<Value, Failure> {
         let ok = json!({
             "token": ticket.token().to_string(), "key": ticket.key(), "domain": ticket.domain(),
-            "keys": Vec::from_iter(ticket.keys()), "slot": ticket.slot(), "shared": ticket.shared(),
+            "keys": Vec::from_iter(ticket.keys()), "shared": ticket.shared(),
+            "slot": ticket.slot(), "slots": ticket.slots(),
         });
         locked(&self.tickets).insert(number(call, "id")?, Arc::new(ticket));
         Ok(ok)

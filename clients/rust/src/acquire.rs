@@ -97,7 +97,7 @@ impl Drop for PendingAcquire<'_> {
 }
 
 pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
-    let call = handle.call(&args.claim.keys).map(Call::asked);
+    let call = handle.call(&args.claim.keys, args.claim.weight).map(Call::asked);
     let outcome = request(handle, &args, false, &mut Overtime::default()).await;
     match finish(handle, &args, outcome, call) {
         Ok(ticket) => Ok(ticket.with_upkeep(0)),
@@ -206,7 +206,7 @@ fn into_ticket(handle: &Arc<Handle>, args: &AcquireArgs, grant: Grant) -> Result
             handle.clone(),
             state,
             args.claim.keys.clone(),
-            grant.slot,
+            grant.slots,
             args.claim.limit == SHARED,
         )
         .register();
@@ -299,8 +299,14 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> Ticket
             };
             TicketError::Conflict { detail: format!("{name} is in use {problem}, or another name") }
         }
+        Outcome::Unsupported if args.claim.weight > 1 => TicketError::Unsupported {
+            detail: format!(
+                "cannot acquire '{key}': weights need a finished upgrade to 2.0: upgrade every node, then run \
+                 'ticketing finish-upgrade'"
+            ),
+        },
         Outcome::Unsupported => TicketError::Unsupported {
-            detail: format!("cannot acquire '{key}': a node is too old for this request; finish the upgrade"),
+            detail: format!("cannot acquire '{key}': a node is too old for this request; upgrade every node"),
         },
         Outcome::Lost | Outcome::Interrupted { .. } | Outcome::Granted(_) => {
             let detail = format!(
@@ -322,7 +328,7 @@ mod tests {
     use super::*;
 
     fn grant(sent: Nanos, read: Nanos, waited_ms: u32) -> Grant {
-        Grant { token: 1, slot: None, domain: None, sent, read, waited_ms }
+        Grant { token: 1, slots: Default::default(), domain: None, sent, read, waited_ms }
     }
 
     #[test]

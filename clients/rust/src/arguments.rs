@@ -105,6 +105,17 @@ pub(crate) fn with_options(claim: Claim, shared: bool, other_limits: bool) -> Re
     Ok(Claim { limit: if shared { SHARED } else { claim.limit }, other_limits, ..claim })
 }
 
+/// Applies a weight, which suits only a semaphore.
+pub(crate) fn with_weight(claim: Claim, weight: Option<u32>) -> Result<Claim, TicketError> {
+    let Some(given) = weight else { return Ok(claim) };
+    let range = match (u16::try_from(given), claim.permits()) {
+        (_, 0) => "absent for a lock, a key set or a reader; only a semaphore has permits".to_owned(),
+        (Ok(weight), limit) if (1..=limit).contains(&weight) => return Ok(Claim { weight, ..claim }),
+        (_, limit) => format!("1 to the limit, {limit}"),
+    };
+    Err(invalid("weight", given.to_string(), range))
+}
+
 pub(crate) fn note(note: String) -> Result<String, TicketError> {
     if note.len() > NOTE_BYTES_MAX || note.contains(char::is_control) {
         return Err(invalid(
@@ -232,6 +243,16 @@ mod tests {
         assert_eq!(rejection(with_options(permit, true, false)).0, "shared");
         assert_eq!(rejection(with_options("k".into(), true, true)).0, "allow_other_limits");
         assert_eq!(rejection(semaphore("s", SHARED.into())).0, "limit");
+    }
+
+    #[test]
+    fn a_weight_is_from_1_to_the_limit_of_a_semaphore() {
+        let pool = || semaphore("s", 3).unwrap();
+        assert_eq!([None, Some(1), Some(3)].map(|weight| with_weight(pool(), weight).unwrap().weight), [1, 1, 3]);
+        let reader = with_options("k".into(), true, false).unwrap();
+        for (claim, weight) in [(pool(), 0), (pool(), 4), (pool(), 65_537), ("k".into(), 1), (reader, 2)] {
+            assert_eq!(rejection(with_weight(claim, Some(weight))).0, "weight");
+        }
     }
 
     #[test]

@@ -141,7 +141,8 @@ impl TicketBroker {
         Lock::new(self.handle.clone(), arguments::key_set(keys))
     }
 
-    /// Like [`lock`](Self::lock), for one of `limit` permits (1 to 10,000). [`Ticket::slot`] identifies the permit.
+    /// Like [`lock`](Self::lock), for one of `limit` permits (1 to 10,000), or for several with [`Lock::weight`].
+    /// [`Ticket::slots`] identifies them.
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Lock {
         Lock::new(self.handle.clone(), arguments::semaphore(name.as_ref(), limit))
@@ -175,6 +176,7 @@ impl TicketBroker {
 
     /// Takes over a lock that another process has [detached](Ticket::detach), and extends it automatically.
     ///
+    /// The ticket has all of the grant's keys or slots.
     /// Nothing stops two processes from adopting one grant, so give its fencing token to only one.
     ///
     /// # Errors

@@ -40,7 +40,7 @@ pub enum TicketErrorKind {
     Closed,
     /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
     Conflict,
-    /// The nodes are too old for this library, or one of them is too old for this request.
+    /// The nodes are too old for this library, or a [weight](crate::Lock::weight) needs a finished upgrade.
     Unsupported,
     /// A key is outside the client token's prefixes. The request had no effect.
     Denied,
@@ -158,7 +158,7 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// The nodes are too old for this library, or one of them is too old for this request.
+    /// The nodes are too old for this library, or a [weight](crate::Lock::weight) needs a finished upgrade.
     #[error("{detail}")]
     Unsupported {
         /// A one-line description.

@@ -61,6 +61,8 @@ pub struct Event {
     pub duration: Duration,
     /// Whether the call failed with an error that [is unavailable](TicketError::is_unavailable).
     pub unavailable: bool,
+    /// The call's [weight](crate::Lock::weight). It is 1 for a call without one, and for a session.
+    pub weight: u32,
     /// When it happened. The hook runs later.
     pub time: SystemTime,
     context: Option<Context>,
@@ -71,7 +73,7 @@ impl Event {
     #[must_use]
     pub fn new(kind: EventKind) -> Self {
         let (keys, detail, time) = (Vec::new(), String::new(), SystemTime::now());
-        Self { kind, keys, detail, duration: Duration::ZERO, unavailable: false, time, context: None }
+        Self { kind, keys, detail, duration: Duration::ZERO, unavailable: false, weight: 1, time, context: None }
     }
 
     /// The value that [`event_context`](crate::TicketBrokerBuilder::event_context) captured for this event's call.
@@ -92,6 +94,7 @@ impl fmt::Debug for Event {
             .field("detail", &self.detail)
             .field("duration", &self.duration)
             .field("unavailable", &self.unavailable)
+            .field("weight", &self.weight)
             .field("time", &self.time)
             .finish_non_exhaustive()
     }
@@ -137,6 +140,7 @@ pub(crate) struct Call {
     events: Events,
     clock: Clock,
     keys: Vec<String>,
+    weight: u32,
     context: Option<Context>,
     since: Nanos,
     /// The last event and its detail.
@@ -146,13 +150,14 @@ pub(crate) struct Call {
 
 impl Call {
     /// Captures the caller's context. `keys` are separated by spaces. The call starts as the holder of a ticket.
-    pub(crate) fn new(events: &Events, clock: &Clock, keys: &str) -> Self {
+    pub(crate) fn new(events: &Events, clock: &Clock, keys: &str, weight: u16) -> Self {
         let captures = &events.receiver.captures;
         let context = (!captures.is_empty()).then(|| captures.iter().map(|capture| capture()).collect());
         Self {
             events: events.clone(),
             clock: clock.clone(),
             keys: keys.split(' ').map(str::to_owned).collect(),
+            weight: weight.into(),
             context,
             since: clock.now(),
             end: (EventKind::Ended, "unanswered"),
@@ -189,8 +194,8 @@ impl Call {
     }
 
     fn report(&self, kind: EventKind, detail: &str, duration: Duration) {
-        let (keys, context) = (self.keys.clone(), self.context.clone());
-        self.events.push(Event { keys, detail: detail.to_owned(), duration, context, ..Event::new(kind) });
+        let (keys, weight, context) = (self.keys.clone(), self.weight, self.context.clone());
+        self.events.push(Event { keys, weight, detail: detail.to_owned(), duration, context, ..Event::new(kind) });
     }
 }
 
@@ -199,6 +204,7 @@ impl Drop for Call {
         // The context moves into the last event, so that the hook's thread runs its destructor.
         self.events.push(Event {
             keys: std::mem::take(&mut self.keys),
+            weight: self.weight,
             detail: self.end.1.to_owned(),
             duration: self.elapsed(),
             unavailable: self.unavailable,

@@ -34,12 +34,12 @@ pub(crate) async fn explain(handle: &Handle, claim: &Claim, mut error: TicketErr
     });
     if let Some(state) = states.min_by_key(|state| state.holders.is_empty()) {
         let subject = if state.key == keys { "it".to_owned() } else { quoted(&state.key) };
-        *detail += &format!("; {subject} is {}", describe(state));
+        *detail += &format!("; {subject} is {}", describe(state, claim.weight));
     }
     error
 }
 
-fn describe(state: &KeyState) -> String {
+fn describe(state: &KeyState, weight: u16) -> String {
     let Some(holder) = state.holders.first() else {
         return format!(
             "reserved by a request that waits for {}",
@@ -50,7 +50,13 @@ fn describe(state: &KeyState) -> String {
     let note = if holder.note.is_empty() { String::new() } else { format!(", note {}", quoted(&holder.note)) };
     let others =
         if state.holder_count > 1 { format!(" and {} more", state.holder_count - 1) } else { String::new() };
-    format!("held by {name} (token {}{note}){others}", holder.token)
+    let permits = match holder.limit {
+        Some(limit) if weight > 1 || state.in_use != state.holder_count => {
+            format!("; {} of {limit} permits are in use, and this call needs {weight}", state.in_use)
+        }
+        _ => String::new(),
+    };
+    format!("held by {name} (token {}{note}){others}{permits}", holder.token)
 }
 
 fn quoted(text: &str) -> String {

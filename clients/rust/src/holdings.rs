@@ -85,11 +85,12 @@ impl Holdings {
         let held = self.holders.get(&Holder::current())?;
         claim.keys.split(' ').map(Key::from).find_map(|key| {
             let own = held.by_key.range((key.clone(), 0)..=(key.clone(), u64::MAX));
-            let own = own.map(|(_, id)| &held.by_age[id]).filter(|one| one.lease.inner().is_held(now));
-            let mut limit = claim.holders_max();
-            let (_, last) = own.enumerate().find(|(earlier, one)| {
+            let mut own = own.map(|(_, id)| &held.by_age[id]).filter(|one| one.lease.inner().is_held(now));
+            let (mut limit, mut needed) = (claim.holders_max(), u32::from(claim.weight));
+            let last = own.find(|one| {
                 limit = limit.min(one.claim.holders_max());
-                earlier + 1 >= usize::from(limit)
+                needed += u32::from(one.claim.weight);
+                needed > u32::from(limit)
             })?;
             Some(format!(
                 "this task already holds '{}', which it locked at {}",

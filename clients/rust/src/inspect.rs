@@ -16,9 +16,10 @@ use crate::core::requests::Claim;
 use crate::core::types::{Key, SessionId};
 use crate::error::TicketError;
 use crate::holdings::Site;
-use crate::protocol::fields::{PERMITS_MAX, SHARED, WATCH_MAX, escaped};
+use crate::protocol::fields::{SHARED, WATCH_MAX, escaped};
 use crate::protocol::frames::AT_ONCE;
 use crate::protocol::key_state::KeyState;
+use crate::protocol::slots::Slots;
 use crate::shared::{Handle, ensure_granting, ensure_open, refused};
 use crate::ticket::Ticket;
 
@@ -178,11 +179,16 @@ pub(crate) async fn adopt(handle: &Arc<Handle>, key: Key, token: u64, site: Site
     let state = LeaseState::new(key.clone(), token, domain, arguments::lease(holder.lease)?, NEVER);
     let others = holder.keys.iter().map(String::as_str).filter(|other| **other != *key);
     let keys = std::iter::once(&*key).chain(others).collect::<Vec<_>>().join(" ");
-    // A grant does not tell its semaphore's limit. The largest never causes a false warning about a nested lock.
-    let limit = if holder.shared { SHARED } else { holder.slot.map_or(0, |_| PERMITS_MAX) };
-    let claim = Claim { keys: keys.into(), limit, ..Claim::from(&*key) };
-    let ticket = Ticket::new(handle.clone(), state, claim.keys.clone(), holder.slot, holder.shared);
-    let mut ticket = ticket.take_over().await?.ok_or_else(lost)?;
+    // The state's parser has checked the range of both numbers.
+    let limit = if holder.shared { SHARED } else { holder.limit.unwrap_or(0) as u16 };
+    let claim = Claim { keys: keys.into(), limit, weight: holder.weight as u16, ..Claim::from(&*key) };
+    if claim.weight > 1 && holder.slots == Slots::None {
+        let key = escaped(key.as_bytes());
+        let detail = format!("cannot adopt '{key}': the leader did not list the grant's slots; acquire it again");
+        return Err(TicketError::Protocol { detail });
+    }
+    let ticket = Ticket::new(handle.clone(), state, claim.keys.clone(), holder.slots, holder.shared);
+    let mut ticket = ticket.take_over(claim.weight).await?.ok_or_else(lost)?;
     ticket.add_to_holdings(claim, site);
     Ok(ticket)
 }

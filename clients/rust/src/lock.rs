@@ -54,6 +54,7 @@ pub struct Lock {
     confirm_release: bool,
     shared: bool,
     allow_other_limits: bool,
+    weight: Option<u32>,
     note: String,
     site: Site,
 }
@@ -73,6 +74,7 @@ impl Lock {
             shared: false,
             note: String::new(),
             allow_other_limits: false,
+            weight: None,
             site: Location::caller(),
         }
     }
@@ -143,6 +145,17 @@ impl Lock {
         Self { shared, ..self }
     }
 
+    /// Asks for this many permits of a [`semaphore`](crate::TicketBroker::semaphore), up to its limit. The default is 1.
+    ///
+    /// The request gets all of them or none, under one lease and one fencing token, and later requests wait behind it.
+    /// [`Ticket::slots`] says which permits it got.
+    ///
+    /// The request fails with `InvalidInput` for 0, above the limit, or for a lock. Above 1, it fails with `Unsupported`
+    /// until the cluster's upgrade to 2.0 is finished.
+    pub fn weight(self, weight: u32) -> Self {
+        Self { weight: Some(weight), ..self }
+    }
+
     /// Lets a [`semaphore`](crate::TicketBroker::semaphore) request queue while the name is in use with another limit,
     /// instead of failing with `Conflict`. The default is false.
     ///
@@ -163,6 +176,7 @@ impl Lock {
         let handle = &self.handle;
         let lease = arguments::lease(self.lease)?;
         let claim = arguments::with_options(self.claim?, self.shared, self.allow_other_limits)?;
+        let claim = arguments::with_weight(claim, self.weight)?;
         let (since, wait) = (handle.now(), nanos(self.wait));
         let holds = handle.holdings().tokens(since);
         let note = arguments::note(self.note)?;
@@ -180,7 +194,7 @@ impl Lock {
         {
             log!(Warn, "the lock at {} waits for its own task: {nested}; {NESTED_HINT}", self.site);
         }
-        let call = handle.call(&args.claim.keys).map(Call::asked);
+        let call = handle.call(&args.claim.keys, args.claim.weight).map(Call::asked);
         let waiting = match max_waiting.map(|limit| admit(handle, &args.claim, limit)).transpose() {
             Ok(waiting) => waiting,
             Err(refusal) => {

@@ -208,7 +208,7 @@ impl Tries<'_> {
     }
 
     async fn job(&self, key: &str, lease: u16) -> Tried<Ticket> {
-        let call = self.handle.call(key).map(Call::asked);
+        let call = self.handle.call(key, 1).map(Call::asked);
         let (args, (outcome, cleanup)) = self.ask(key, lease).await;
         (finish(self.handle, &args, outcome, call), cleanup)
     }

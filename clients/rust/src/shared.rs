@@ -190,8 +190,8 @@ impl Handle {
     }
 
     /// Starts the record of a call, if the broker has a hook. `keys` are separated by spaces.
-    pub(crate) fn call(&self, keys: &str) -> Option<Call> {
-        self.events().map(|events| Call::new(events, &self.shared.clock, keys))
+    pub(crate) fn call(&self, keys: &str, weight: u16) -> Option<Call> {
+        self.events().map(|events| Call::new(events, &self.shared.clock, keys, weight))
     }
 
     /// Waits until `look` finds something. It looks again at each `signal`.

@@ -47,10 +47,14 @@ impl TicketBrokerBuilder {
                 let label = KeyValue::new("ticketing.outcome", outcome.to_owned());
                 waits.record(event.duration.as_secs_f64(), std::slice::from_ref(&label));
                 let parent = event.context::<Parent>().map(|parent| parent.0.clone()).unwrap_or_default();
+                let weight =
+                    (event.weight > 1).then(|| KeyValue::new("ticketing.weight", i64::from(event.weight)));
                 let mut span = tracer
                     .span_builder("ticketing.acquire")
                     .with_start_time(event.time - event.duration)
-                    .with_attributes([KeyValue::new("ticketing.key", event.keys.join(",")), label])
+                    .with_attributes(
+                        [KeyValue::new("ticketing.key", event.keys.join(",")), label].into_iter().chain(weight),
+                    )
                     .start_with_context(&tracer, &parent);
                 if !matches!(outcome, "granted" | "timeout" | "cancelled") {
                     span.set_status(Status::error(outcome.to_owned()));

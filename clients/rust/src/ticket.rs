@@ -15,6 +15,7 @@ use crate::error::{TicketError, outage, runtime_ended};
 use crate::events::Call;
 use crate::holdings::{HoldingId, Site};
 use crate::protocol::fields::escaped;
+use crate::protocol::slots::Slots;
 use crate::shared::{Handle, ensure_open};
 use crate::upkeep::{self, CLOCK_POLL, begin_extension};
 
@@ -47,7 +48,7 @@ pub struct Ticket {
     handle: Arc<Handle>,
     /// All keys, separated by spaces.
     keys: Key,
-    slot: Option<u32>,
+    slots: Slots,
     shared: bool,
     pub(crate) confirm_release: bool,
     holding: Option<HoldingId>,
@@ -56,12 +57,12 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slot: Option<u32>, shared: bool) -> Self {
+    pub(crate) fn new(handle: Arc<Handle>, state: LeaseState, keys: Key, slots: Slots, shared: bool) -> Self {
         Self {
             state: Arc::new(state),
             handle,
             keys,
-            slot,
+            slots,
             shared,
             confirm_release: true,
             holding: None,
@@ -70,7 +71,7 @@ impl Ticket {
     }
 
     pub(crate) fn from_token(handle: Arc<Handle>, key: Key, token: u64) -> Self {
-        Self::new(handle, LeaseState::from_token(key.clone(), token), key, None, false)
+        Self::new(handle, LeaseState::from_token(key.clone(), token), key, Slots::None, false)
     }
 
     /// Makes the ticket known to the broker, for a drain and a change of domain. A broker that is shutting down refuses.
@@ -98,10 +99,21 @@ impl Ticket {
         self.keys.split(' ')
     }
 
-    /// A semaphore permit's slot, in `0..limit`, or `None` for a lock. Fence each slot separately.
+    /// A semaphore permit's slot, in `0..limit`, or `None` for a lock.
+    ///
+    /// With a [weight](crate::Lock::weight), this is only the lowest one, so fence with [`slots`](Self::slots).
     #[must_use]
     pub fn slot(&self) -> Option<u32> {
-        self.slot
+        self.slots().first().copied()
+    }
+
+    /// The slots of all of the ticket's permits, in rising order, or none for a lock. They need not be adjacent.
+    ///
+    /// Fence each slot separately, under the mark `<key> <slot>`. Lock the marks in the order of that text, as every
+    /// library does, and roll back if any of them is stale.
+    #[must_use]
+    pub fn slots(&self) -> &[u32] {
+        self.slots.as_slice()
     }
 
     /// Whether this is a reader's ticket. A reader checks the key's high-water mark and must never advance it.
@@ -373,7 +385,7 @@ impl Ticket {
     }
 
     /// Proves an adopted lease with an extension, and keeps extending it. Returns `None` if the grant has ended.
-    pub(crate) async fn take_over(self) -> Result<Option<Self>, TicketError> {
+    pub(crate) async fn take_over(self, weight: u16) -> Result<Option<Self>, TicketError> {
         // A failed or dropped adoption must not release the lock.
         self.state.inner().release_started = true;
         let ticket = self.register()?;
@@ -381,7 +393,7 @@ impl Ticket {
             return Ok(None);
         }
         ticket.state.inner().release_started = false;
-        if let Some(call) = ticket.handle.call(&ticket.keys) {
+        if let Some(call) = ticket.handle.call(&ticket.keys, weight) {
             ticket.report_to(call);
         }
         Ok(Some(ticket.with_upkeep(NEVER)))

@@ -205,6 +205,19 @@ async fn readers_mixed_limits_and_nested_locks_follow_the_grant_rule() {
     assert_eq!(permits.each_ref().map(Ticket::slot), [Some(0), Some(1)]);
     assert!(attempt(larger).await.expect("both are taken").to_string().contains("already holds 'jobs'"));
 
+    // A weight counts as that many permits, and an adopted ticket has them all.
+    let pool = |weight| broker.semaphore("gpu", 8).weight(weight);
+    let (one, two) = (pool(1).await.expect("a permit"), pool(2).await.expect("two more"));
+    assert_eq!(one.release().await, Ok(true));
+    let token = pool(3).await.expect("there is room").detach();
+    let three = broker.adopt("gpu", token).await.expect("it is held");
+    assert_eq!((two.slots(), three.slots(), three.slot()), (&[1, 2][..], &[0, 3, 4][..], Some(0)));
+    let state = broker.inspect("gpu").await.expect("a state");
+    assert_eq!((state.in_use, Vec::from_iter(state.holders.iter().map(|one| one.weight))), (5, vec![2, 3]));
+    assert!(attempt(pool(4)).await.expect("three are free").to_string().contains("already holds 'gpu'"));
+    let refusal = tokio::spawn(attempt(pool(4))).await.expect("no panic").expect("three are free").to_string();
+    assert!(refusal.contains("5 of 8 permits are in use, and this call needs 4"), "{refusal}");
+
     // A waiting writer stops the readers of other tasks, and readers keep their leases through a crash.
     let first = reader().await.expect("it is free");
     let writer = tokio::spawn(broker.lock("doc").wait(TIMEOUT).into_future());

@@ -25,6 +25,7 @@ GUIDE = "clients/rust/README.md"
 # The same dependencies and target directory reuse what `make test-rust` has compiled.
 TARGET = PROJECT / "clients/rust/target"
 CALLS = """
+    pool::train(&broker).await?;
     for _ in 0..2 {
         job::back_up(&broker, &["Anna", "Ben"]).await.unwrap();
     }
@@ -87,8 +88,11 @@ def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
         runbook.examples(GUIDE, "Run a scheduled job once", kind) for kind in ("rust,no_run", "text")
     )
     (shared,) = runbook.examples(GUIDE, "Share a broker between runtimes", "rust,no_run")
+    (pool,), (slots,) = (
+        runbook.examples(GUIDE, "Take several permits", kind) for kind in ("rust,no_run", "text")
+    )
     failing_job = job.replace('"backup"', '"failing"').replace("(stdout(),", "(&mut [0u8; 0][..],")
-    modules = {"job": job, "failing_job": failing_job, "shared": shared}
+    modules = {"job": job, "failing_job": failing_job, "shared": shared, "pool": pool}
     (shop / "src/main.rs").write_text(
         program.replace("broker.close()", CALLS + "broker.close()")
         + "".join(f"mod {name};" for name in modules)
@@ -99,7 +103,7 @@ def test_the_crate_takes_a_lock_without_its_optional_dependencies(shop):
         run("cargo", "build", "--target-dir", TARGET, cwd=shop)
         assert not re.search("opentelemetry|serde_json", run("cargo", "tree", "--edges", "normal", cwd=shop))
     assert re.fullmatch(
-        r"fencing token \d+\n" + re.escape(printed), run_on_a_cluster(TARGET / "debug/shop", cwd=shop)
+        r"fencing token \d+\n" + re.escape(slots + printed), run_on_a_cluster(TARGET / "debug/shop", cwd=shop)
     )
 
 

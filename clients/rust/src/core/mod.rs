@@ -53,7 +53,7 @@ pub(crate) use self::requests::{RETRY_TIMEOUT, expires_by};
 use self::session::{Event, Item, Session};
 use self::types::{CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
-use crate::protocol::fields::OWNER_TOP_BIT;
+use crate::protocol::fields::{OWNER_TOP_BIT, READS_WEIGHTS};
 use crate::protocol::frames;
 use crate::random::Random;
 
@@ -217,6 +217,8 @@ impl Core {
         let session = self.pool.sessions.get_mut(&leader)?;
         let inspection = Arc::default();
         if session.inspections.add(id, key.clone(), &inspection) {
+            let has_weights = session.banner.as_ref().is_some_and(|banner| banner.weights);
+            let token = if has_weights { token | READS_WEIGHTS } else { token };
             let mut frame = Vec::new();
             frames::encode_inspect(&mut frame, id, version, token, key.as_bytes());
             self.step(now, |_, env| env.pool.enqueue(leader, Item::Inspect(frame)));

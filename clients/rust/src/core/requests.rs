@@ -10,6 +10,7 @@ use super::lease::LeaseState;
 use super::types::{CloseReason, DomainName, Key, Response, SessionId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
 use crate::protocol::fields::SHARED;
+use crate::protocol::slots::Slots;
 
 /// How long an election can keep a key locked after its lease expires.
 const ELECTION: Nanos = 5 * SECOND;
@@ -36,6 +37,8 @@ pub(crate) struct Claim {
     pub(crate) keys: Key,
     /// The semaphore's limit, `SHARED` for a reader, or 0 for a lock.
     pub(crate) limit: u16,
+    /// The number of permits, and 1 for any kind of lock.
+    pub(crate) weight: u16,
     /// Queue although the semaphore is in use with another limit.
     pub(crate) other_limits: bool,
     /// The fencing tokens that the calling task holds. The request may pass the waiters that wait for them.
@@ -54,7 +57,7 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// How many holders this request accepts on each of its keys, including itself.
+    /// The sum of weights that this request accepts on each of its keys, including its own.
     pub(crate) fn holders_max(&self) -> u16 {
         self.limit.max(1)
     }
@@ -77,6 +80,7 @@ impl From<&str> for Claim {
             keys: key.clone(),
             key,
             limit: 0,
+            weight: 1,
             other_limits: false,
             holds: Vec::new(),
             note: String::new(),
@@ -93,7 +97,7 @@ impl From<&str> for Claim {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) token: u64,
-    pub(crate) slot: Option<u32>,
+    pub(crate) slots: Slots,
     pub(crate) domain: Option<DomainName>,
     /// A clock reading from before the request's first byte was written.
     pub(crate) sent: Nanos,

@@ -4,19 +4,20 @@
 //! the input is split. The decoder buffers at most one partial frame plus the latest input.
 
 use super::fields::{
-    ADDRESS_BYTES_MAX, KEY_LINE_MAX, REASON_BYTES_MAX, STATE_BYTES_MAX, TOKEN_END, address_problem, escaped,
-    key_problem,
+    ADDRESS_BYTES_MAX, KEY_LINE_MAX, MASK_DIGITS_MAX, REASON_BYTES_MAX, STATE_BYTES_MAX, TOKEN_END,
+    address_problem, escaped, key_problem,
 };
 use super::frames::{
     BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, LEADER, MOVED, NEWLINE, NOT_HELD,
-    NOT_LEADING, PERMIT, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
+    NOT_LEADING, PERMIT, PERMITS, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
 };
+use super::slots::Slots;
 
 /// A server reply. Keys and texts are validated, and texts are ASCII.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply<'a> {
-    /// `G`, or `P` (with a `slot`).
-    Granted { token: u64, owner: u64, slot: Option<u32>, waited_ms: u32, key: &'a [u8] },
+    /// `G`, or `P` with one slot, or `Y` with several.
+    Granted { token: u64, owner: u64, slots: Slots, waited_ms: u32, key: &'a [u8] },
     /// `T`, `B`, `V`, `K` or `U`: not acquired.
     Refused { opcode: u8, owner: u64, key: &'a [u8] },
     /// `J`: not acquired. The key is in use with this limit, or (0) as a lock.
@@ -111,6 +112,7 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
         CONFLICT_LIMIT => Some((11, KEY_LINE_MAX)),
         STATE => Some((9, STATE_BYTES_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
+        PERMITS => Some((21, KEY_LINE_MAX + 1 + MASK_DIGITS_MAX)),
         CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | QUEUE_FULL | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED
         | DENIED => Some((9, KEY_LINE_MAX)),
         LEADER | MOVED => Some((1, ADDRESS_BYTES_MAX)),
@@ -153,20 +155,28 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
     if opcode == STATE {
         return Ok(Reply::State { id: u64_at(frame, 1), text });
     }
+    let space = (opcode == PERMITS).then(|| text.iter().position(|&byte| byte == b' ')).flatten();
+    let (text, mask) = space.map_or((text, &[][..]), |at| (&text[..at], &text[at + 1..]));
     if let Some(problem) = key_problem(text) {
         return Err(Malformed(format!("invalid key in frame '{}': {problem}", char::from(opcode))));
     }
     match opcode {
-        GRANTED | PERMIT => {
+        GRANTED | PERMIT | PERMITS => {
             let (token, owner) = (u64_at(frame, 1), u64_at(frame, 9));
             if token == 0 || token >= TOKEN_END {
                 return Err(Malformed("the fencing token is out of range".to_owned()));
             }
             let u32_at =
                 |at: usize| u32::from_be_bytes(frame[at..at + 4].try_into().expect("a slice of four bytes"));
-            let slot = (opcode == PERMIT).then(|| u32_at(17));
+            let slots = match opcode {
+                GRANTED => Slots::None,
+                PERMIT => Slots::One(u32_at(17)),
+                _ => Slots::from_mask(mask)
+                    .filter(|slots| *slots != Slots::None)
+                    .ok_or_else(|| Malformed("the mask of slots is invalid".to_owned()))?,
+            };
             let waited_ms = u32_at(header - 4);
-            Ok(Reply::Granted { token, owner, slot, waited_ms, key: text })
+            Ok(Reply::Granted { token, owner, slots, waited_ms, key: text })
         }
         RELEASED | NOT_HELD | EXTENDED | DENIED => {
             Ok(Reply::Echoed { opcode, number: u64_at(frame, 1), key: text })

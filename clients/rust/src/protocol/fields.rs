@@ -11,6 +11,8 @@ pub(crate) const LEASE_MAX: u64 = 250;
 pub(crate) const KEY_BYTES_MAX: usize = 128;
 pub(crate) const SET_KEYS_MAX: usize = 16;
 pub(crate) const PERMITS_MAX: u16 = 10_000;
+/// The longest mask of slots.
+pub(crate) const MASK_DIGITS_MAX: usize = PERMITS_MAX as usize / 4;
 /// The limit that marks a request as a reader's. It is also the most readers of one key.
 pub(crate) const SHARED: u16 = u16::MAX;
 /// The most grants that a request can name as held by its caller.
@@ -30,6 +32,8 @@ pub(crate) const REASON_BYTES_MAX: usize = 64;
 pub(crate) const LINE_BYTES_MAX: usize = 256;
 /// Set in every owner and in no fencing token, so one table can hold releases and cancels.
 pub(crate) const OWNER_TOP_BIT: u64 = 1 << 63;
+/// In the token of `I`, asks for weights. Without it, the node does not list a weighted grant by its token.
+pub(crate) const READS_WEIGHTS: u64 = 1 << 63;
 /// Fencing tokens are in `1..TOKEN_END`.
 pub(crate) const TOKEN_END: u64 = 1 << 62;
 

@@ -24,6 +24,8 @@ pub(crate) const READS_QUEUE_FULL: &[u8] = b"F\n";
 /// Server to client.
 pub(crate) const GRANTED: u8 = b'G';
 pub(crate) const PERMIT: u8 = b'P';
+/// Replaces `PERMIT` for a weight above 1.
+pub(crate) const PERMITS: u8 = b'Y';
 pub(crate) const CONFLICT: u8 = b'K';
 /// Replaces `CONFLICT` for a `W` with options, and names the limit in use.
 pub(crate) const CONFLICT_LIMIT: u8 = b'J';
@@ -102,12 +104,14 @@ pub(crate) fn with_options(
     wait_ms: Option<u64>,
     other_limits: bool,
     holds: &[u64],
+    weight: u16,
     note: &str,
 ) -> String {
     let note = (!note.is_empty()).then(|| format!("n{note}"));
+    let weight = (weight > 1).then(|| format!("c{weight}"));
     let flags = [wait_ms.map(|wait| format!("w{wait}")), other_limits.then(|| "o".to_owned())];
     let words = flags.into_iter().flatten().chain(holds.iter().map(|token| format!("h{token}")));
-    format!("{keys}\r{}", words.chain(note).collect::<Vec<_>>().join(" "))
+    format!("{keys}\r{}", words.chain(weight).chain(note).collect::<Vec<_>>().join(" "))
 }
 
 /// `I`: the reply comes when the holders differ from `version`. A `token` other than 0 lists only that holder.

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::decoder::{Reply, ReplyDecoder};
 use super::frames;
 use super::handshake::{ClientHandshake, Verdict, digest, parse_banner};
+use super::slots::Slots;
 
 fn golden() -> Value {
     load("golden.json")
@@ -56,8 +57,11 @@ fn seconds(fields: &Value, field: &str) -> u16 {
 fn fields_of(reply: Reply<'_>) -> Value {
     let shown = |key: &[u8]| String::from_utf8(key.to_vec()).expect("a checked key");
     match reply {
-        Reply::Granted { token, owner, slot: Some(slot), waited_ms, key } => serde_json::json!({
+        Reply::Granted { token, owner, slots: Slots::One(slot), waited_ms, key } => serde_json::json!({
             "opcode": "P", "token": token.to_string(), "owner": owner.to_string(), "slot": slot,
+            "waited_ms": waited_ms, "key": shown(key)}),
+        Reply::Granted { token, owner, slots: Slots::Several(slots), waited_ms, key } => serde_json::json!({
+            "opcode": "Y", "token": token.to_string(), "owner": owner.to_string(), "slots": slots,
             "waited_ms": waited_ms, "key": shown(key)}),
         Reply::Granted { token, owner, waited_ms, key, .. } => serde_json::json!({
             "opcode": "G", "token": token.to_string(), "owner": owner.to_string(), "waited_ms": waited_ms,
@@ -206,6 +210,7 @@ fn scheduling_frames_match_the_vectors() {
                 case["wait_ms"].as_u64(),
                 case["other_limits"] == true,
                 &holds,
+                1,
                 case["note"].as_str().unwrap_or_default(),
             );
         }
@@ -215,20 +220,27 @@ fn scheduling_frames_match_the_vectors() {
         frames::encode_w(&mut out, wait, lease, number(case, "owner"), limit, times, keys.as_bytes());
         assert_eq!(out, hex(case, "hex"), "{case}");
     }
-    for case in cases(&golden, "replies").iter().chain(cases(&golden, "replies_to_options")) {
+    for case in
+        ["replies", "replies_to_options", "replies_with_weights"].iter().flat_map(|one| cases(&golden, one))
+    {
         let mut decoder = ReplyDecoder::default();
         decoder.feed(&hex(case, "hex"));
         let decoded = fields_of(decoder.next().unwrap().unwrap());
-        for field in ["token", "owner", "slot", "waited_ms", "limit", "key"] {
+        for field in ["token", "owner", "slot", "slots", "waited_ms", "limit", "key"] {
             assert_eq!(decoded[field], case[field], "{case}");
         }
+    }
+    for case in cases(&golden, "bad_replies_with_weights") {
+        let mut decoder = ReplyDecoder::default();
+        decoder.feed(&hex(case, "hex"));
+        assert!(decoder.next().is_err(), "{case}");
     }
 }
 
 #[test]
 fn inspection_frames_match_the_vectors() {
     let golden = load("golden_scheduling.json");
-    for case in cases(&golden, "inspections") {
+    for case in cases(&golden, "inspections").iter().chain(cases(&golden, "inspections_with_weights")) {
         let ([id, version, token], mut out) =
             (["id", "version", "token"].map(|one| number(case, one)), Vec::new());
         frames::encode_inspect(&mut out, id, version, token, text(case, "key").as_bytes());
@@ -251,5 +263,20 @@ fn inspection_frames_match_the_vectors() {
         });
         assert_eq!(case["holders"], holders.collect::<Value>());
         assert_eq!(super::key_state::parse(&[body, b"\r7"].concat()), None);
+    }
+}
+
+#[test]
+fn states_with_weights_match_the_vectors() {
+    for case in cases(&load("golden_scheduling.json"), "states_with_weights") {
+        let frame = hex(case, "hex");
+        let state = super::key_state::parse(&frame[9..frame.len() - 1]).expect("a good state");
+        assert_eq!([state.holder_count, state.in_use], ["holder_count", "in_use"].map(|one| number(case, one)));
+        assert_eq!(state.holders.len(), cases(case, "holders").len());
+        for (holder, expected) in state.holders.iter().zip(cases(case, "holders")) {
+            let slots = if holder.weight > 1 { holder.slots.as_slice() } else { &[] };
+            let found = serde_json::json!([holder.slot, holder.weight, slots]);
+            assert_eq!(found, serde_json::json!([expected["slot"], expected["weight"], expected["slots"]]));
+        }
     }
 }

@@ -15,13 +15,15 @@ const NONCE_CHARS_MIN: usize = 16;
 /// The features that this library needs. `design/wire-protocol.md` describes them.
 const FEATURES: [&str; 6] = ["x", "w", "r", "i", "m", "f"];
 
-/// The server's opening line, `TICKETING/1+x+w+r+i+m+f+d=<domain>+n=<address> <nonce>`.
+/// The server's opening line, `TICKETING/1+x+w+r+i+m+f+c+d=<domain>+n=<address> <nonce>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Banner {
     /// Visible ASCII, at least 16 characters.
     pub(crate) nonce: String,
     /// The server announces all `FEATURES`.
     pub(crate) supported: bool,
+    /// `+c`: the node understands `READS_WEIGHTS`.
+    pub(crate) weights: bool,
     /// `+o`: the node has known no serving leader for 2 s.
     pub(crate) in_outage: bool,
     /// `+s`
@@ -74,6 +76,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
     let mut banner = Banner {
         nonce: nonce_text.to_owned(),
         supported: false,
+        weights: false,
         in_outage: false,
         standalone: false,
         domain: None,
@@ -88,6 +91,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         }
         match name {
             _ if FEATURES.contains(&name) => {}
+            "c" => banner.weights = true,
             "o" => banner.in_outage = true,
             "s" => banner.standalone = true,
             "d" => {

@@ -7,6 +7,7 @@ pub(crate) mod fields;
 pub(crate) mod frames;
 pub(crate) mod handshake;
 pub(crate) mod key_state;
+pub(crate) mod slots;
 
 #[cfg(test)]
 pub(crate) mod golden;

@@ -94,7 +94,7 @@ fn grants_round_trip() {
         decoder.feed(&data);
         assert_eq!(
             decoder.next(),
-            Ok(Some(Reply::Granted { token, owner, slot: None, waited_ms: waited, key: b"key" }))
+            Ok(Some(Reply::Granted { token, owner, slots: Default::default(), waited_ms: waited, key: b"key" }))
         );
     }
 }

@@ -178,6 +178,9 @@ async fn a_fake_ticket_behaves_like_a_granted_one() {
     assert_eq!(tokio::join!(ticket.wait_lost(), ticket.release()), (false, Ok(true)));
     assert!(!ticket.held() && lease.given_up() && ticket.extend(None).await.is_err());
 
+    let (ticket, _) = FakeTicket::new("gpu", 7).slots([5, 1, 5, 2]).build();
+    assert_eq!((ticket.slot(), ticket.slots()), (Some(1), &[1, 2, 5][..]));
+
     let (term, lease) = FakeTicket::new("a", 8).build_term();
     assert!(!term.is_stopped());
     tokio::join!(term.stopped(), async { lease.expire() });

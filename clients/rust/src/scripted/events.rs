@@ -162,3 +162,18 @@ fn opentelemetry_gets_a_child_span_for_each_wait_and_metrics_without_keys() {
     wanted.sort();
     assert_eq!(found, wanted);
 }
+
+#[test]
+fn opentelemetry_gets_the_weight_of_a_weighted_call() {
+    let spans = InMemorySpanExporter::default();
+    let traces = SdkTracerProvider::builder().with_simple_exporter(spans.clone()).build();
+    let server = LockServer::start();
+    runtime().block_on(async {
+        let builder = TicketBroker::builder().addrs([&server.address]);
+        let broker = builder.opentelemetry(&traces, &SdkMeterProvider::default()).connect().unwrap();
+        let error = broker.semaphore("gpu", 8).weight(3).await.unwrap_err();
+        assert!(error.to_string().contains("'ticketing finish-upgrade'"), "{error}");
+        until("the span is exported", || spans.get_finished_spans().unwrap().len() == 1).await;
+    });
+    assert!(spans.get_finished_spans().unwrap()[0].attributes.contains(&KeyValue::new("ticketing.weight", 3)));
+}

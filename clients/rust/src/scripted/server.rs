@@ -258,7 +258,8 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
         taken += header + text + 1;
         let number = |at: usize| u64::from_be_bytes(frame[at..at + 8].try_into().expect("eight bytes"));
         match opcode {
-            frames::W if key.contains(' ') => {
+            // This server has neither key sets nor weights.
+            frames::W if key.contains(' ') || frame[header..header + text].windows(2).any(|two| two == b" c") => {
                 let first = key.split(' ').next().unwrap_or_default();
                 send(answers, frames::UNSUPPORTED, &[number(5)], first);
             }

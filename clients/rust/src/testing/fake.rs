@@ -1,11 +1,13 @@
 //! Tickets that belong to no cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::broker::TicketBrokerBuilder;
 use crate::clock::NEVER;
 use crate::core::lease::LeaseState;
 use crate::election::Term;
+use crate::protocol::slots::Slots;
 use crate::ticket::Ticket;
 
 /// Builds a [`Ticket`] without a node, for unit tests. It locks nothing, and is held until the test ends it.
@@ -22,7 +24,7 @@ pub struct FakeTicket {
     key: String,
     keys: String,
     token: u64,
-    slot: Option<u32>,
+    slots: Slots,
     shared: bool,
 }
 
@@ -30,7 +32,7 @@ impl FakeTicket {
     /// Describes a lock on `key` with this fencing token.
     pub fn new(key: impl Into<String>, token: u64) -> Self {
         let key = key.into();
-        Self { keys: key.clone(), key, token, slot: None, shared: false }
+        Self { keys: key.clone(), key, token, slots: Slots::None, shared: false }
     }
 
     /// Adds another key, as in a key set.
@@ -40,7 +42,12 @@ impl FakeTicket {
 
     /// Makes it a semaphore permit with this slot.
     pub fn slot(self, slot: u32) -> Self {
-        Self { slot: Some(slot), ..self }
+        self.slots([slot])
+    }
+
+    /// Makes it a semaphore's ticket with these slots, as from a [weight](crate::Lock::weight). It sorts them.
+    pub fn slots(self, slots: impl IntoIterator<Item = u32>) -> Self {
+        Self { slots: Slots::Several(BTreeSet::from_iter(slots).into_iter().collect()), ..self }
     }
 
     /// Makes it a reader's ticket.
@@ -52,7 +59,7 @@ impl FakeTicket {
     pub fn build(self) -> (Ticket, FakeLease) {
         let state = LeaseState::new(self.key.into(), self.token, None, 0, NEVER);
         let handle = TicketBrokerBuilder::unconnected();
-        let (ticket, state) = Ticket::new(handle, state, self.keys.into(), self.slot, self.shared).into_fake();
+        let (ticket, state) = Ticket::new(handle, state, self.keys.into(), self.slots, self.shared).into_fake();
         (ticket, FakeLease(state))
     }
 

@@ -15,6 +15,7 @@ fn options_follow_the_keys() {
     let cases = [
         (Claim { limit: SHARED, ..lock() }, "k\rw1000\n"),
         (Claim { limit: 3, other_limits: true, ..lock() }, "k\rw1000 o\n"),
+        (Claim { limit: 3, weight: 2, note: "x".into(), ..lock() }, "k\rw1000 c2 nx\n"),
         (Claim { holds: vec![7, 41], ..lock() }, "k\rw1000 h7 h41\n"),
         (Claim { holds: vec![7], ..Claim::from("k") }, "k\rw1000 h7\n"),
     ];
