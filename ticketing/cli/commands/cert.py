@@ -21,15 +21,14 @@ from ticketing.config.external import PAGE, Pair, parse_pair
 from ticketing.config.load import LoadedNode
 from ticketing.config.topology import parse_host
 from ticketing.console.cells import short_path
-from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn, whole_number
+from ticketing.console.errors import ExitCode, usage_error, warn, whole_number
 from ticketing.console.page.blocks import WIDE, Column, Page, State, Table, Verdict, done
 from ticketing.console.result import Note, Result, table, warning
 from ticketing.console.text import Tone
 from ticketing.console.words import counted
 from ticketing.operate.confirm import confirm, name_cluster
 from ticketing.operate.credentials import removal
-from ticketing.operate.credentials.delivery import delivery_for
-from ticketing.operate.credentials.rollout import Outcome, Rollout, changing, require_no_replacement
+from ticketing.operate.credentials.rollout import Rollout, changing, require_no_replacement
 from ticketing.operate.credentials.rotation import run_rotation
 from ticketing.operate.remote.host_certificate import check_here
 
@@ -234,10 +233,7 @@ def remove_ca(context: DirectoryContext, files_only: FilesOnly = False, yes: Yes
         names, changes = ca_files.remove_old_cas(cluster)
         earlier = removal.find_unfinished(rollout, lambda each: each.kind == CA_KIND)
         if not (changes or earlier):
-            nothing = Outcome().result({"authorities": [], "changed": []}, ())
-            return nothing._replace(
-                failure=CommandFailed("there is no old CA to remove", ExitCode.NOTHING_HELD)
-            )
+            return removal.nothing_to_remove("CA", {"authorities": []})
         confirm("Nodes will reject certificates signed by the old CA.", cluster=cluster, yes=yes)
         if cluster.path == cluster.root:
             cluster.operations.rotations.pop("ca", None)
@@ -275,7 +271,7 @@ def use_external(
     with changing(cluster, files_only=files_only) as rollout:
         outcome = external.use_external(rollout, ca or (), patterns)
     lines: list[Prose] = ["The nodes use external certificates."]
-    delivery = delivery_for(cluster)
+    delivery = rollout.delivery
     if undelivered := delivery.out_of_reach(cluster.nodes()):
         lines.append(f"If {', '.join(undelivered)} run from copies, update node.toml and tls/ca.pem there.")
     if patterns and delivery.apply_steps:

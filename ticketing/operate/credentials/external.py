@@ -17,22 +17,21 @@ from ticketing.admin.errors import tls_reason
 from ticketing.config.credentials.ca_files import CA_BUNDLE
 from ticketing.config.credentials.exports import prepare_exports
 from ticketing.config.credentials.external_files import as_pem, external_changes, load_as_external, read_roots
-from ticketing.config.directory.cluster import CA_KIND, ClusterDirectory, PushHistory, Removal
+from ticketing.config.directory.cluster import CA_KIND, ClusterDirectory, Removal
 from ticketing.config.directory.find import node_paths
-from ticketing.config.directory.journal import Changes, digest
+from ticketing.config.directory.journal import Changes
 from ticketing.config.external import PAGE, Pair
 from ticketing.config.load import LoadedNode
 from ticketing.config.ownership import give_folder_to_owner
 from ticketing.config.replacement import unfinished_replacements
 from ticketing.console.errors import CommandFailed, ExitCode, usage_error, warn
-from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import CA_FOLDER, NODE_FILE, TLS_FOLDER
 from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform
 from ticketing.operate.credentials import removal
 from ticketing.operate.credentials.inspection import served_certificate
 from ticketing.operate.credentials.rollout import Outcome, Rollout, require_no_replacement
 from ticketing.operate.remote import host_certificate
-from ticketing.operate.remote.push import ssh_targets
+from ticketing.operate.remote.push import remember_local_files, ssh_targets
 from ticketing.paths import is_dir
 from ticketing.server.fingerprints import fingerprint
 
@@ -138,17 +137,15 @@ def _write(
 ) -> None:
     """Write the roots and the nodes' files, and drop any unfinished rotation by the built-in CA."""
     changes: Changes = {cluster.root / CA_BUNDLE: as_pem(roots)}
-    operations, targets = cluster.operations, ssh_targets(cluster.root)
+    targets = ssh_targets(cluster.root)
+    # Under --files-only, no survey has done this.
+    remember_local_files(cluster, [node for node in nodes if node.name in targets])
     for node in nodes:
         changes |= external_changes(node, roots, patterns or node.pair_patterns())
-        if node.name in targets:
-            # A push may overwrite copies of the present files, also on a host that is down now.
-            history = operations.pushes.setdefault(node.name, PushHistory())
-            history.add(digest(read_bytes(file)) for file in (node.file, node.tls.ca))
     for folder in {file.parent for file in changes if not is_dir(file.parent)}:
         folder.mkdir(mode=0o700)
         give_folder_to_owner(folder, folder.parent)
     for kind in ("certificate", "ca"):
-        operations.rotations.pop(kind, None)  # Nothing could finish it.
+        cluster.operations.rotations.pop(kind, None)  # Nothing could finish it.
     cluster.commit(changes)
     cluster.commit(prepare_exports(cluster))

@@ -71,6 +71,12 @@ def find_unfinished(rollout: Rollout, selects: Callable[[Removal], bool]) -> Rem
     return next(filter(selects, (*unfinished(rollout.cluster), *leftovers)), None)
 
 
+def nothing_to_remove(noun: str, fields: dict[str, object]) -> Result:
+    """Return the failure of a command that finds no old credential, with its usual JSON keys."""
+    failure = CommandFailed(f"there is no old {noun} to remove", ExitCode.NOTHING_HELD)
+    return Outcome().result(fields | {"changed": []}, ())._replace(failure=failure)
+
+
 def _as_removals(loaded: Loaded) -> list[Removal]:
     """Describe each credential as the removal that would take it away."""
     found = [Removal(kind, [each], []) for kind, key in _LOADED_KINDS.items() for each in loaded.get(key, ())]
@@ -116,10 +122,7 @@ class Remover:
             return self._remove_unnamed(kind, removed, keep_current=True)
         if resumed := self._resume(lambda each: each.kind == kind and not each.name):
             return resumed
-        nothing = Outcome().result({"kind": kind, "fingerprints": [], "changed": []}, ())
-        return nothing._replace(
-            failure=CommandFailed("there is no old token to remove", ExitCode.NOTHING_HELD)
-        )
+        return nothing_to_remove("token", {"kind": kind, "fingerprints": []})
 
     def all_unfinished(self) -> Result:
         """Finish every earlier removal. No token is removed."""
