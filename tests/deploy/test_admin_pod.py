@@ -17,15 +17,19 @@ from ticketing.admin.client import Reply
 from ticketing.admin.errors import AdminError
 from ticketing.config import replacement
 from ticketing.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
+from ticketing.config.credentials.named_files import remove_named
+from ticketing.config.credentials.revisions import record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.issuing import make_ca, make_node_certificate
 from ticketing.config.load import load_node
+from ticketing.config.models import CLIENT, NamedToken
 from ticketing.console.errors import CommandFailed
 from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.node.settings import NodeList
 from ticketing.operate import upgrade
+from ticketing.operate.credentials import named
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
@@ -191,6 +195,30 @@ def test_an_outdated_pod_cannot_bring_old_credentials_back(namespace):
     with pytest.raises(AdminError, match="not saved"):
         renew(outdated)
     assert namespace.secret("nodes") == expected
+
+
+def test_a_restored_directory_brings_revoked_tokens_back_only_on_request(namespace):
+    cluster = namespace.start_pod()
+    with cluster.lock():
+        named.store(cluster, named.create(cluster, NamedToken(name="leaked", kind=CLIENT, secrets=())))
+        delivery_for(cluster).publish()
+        backup, revoked = namespace.objects["locks-cluster"], namespace.secret("nodes")
+        cluster.commit(remove_named(cluster.nodes(), "leaked"))
+        record_revision(cluster)
+        delivery_for(cluster).publish()
+    current = namespace.secret("nodes")
+    assert current != revoked
+
+    namespace.objects["locks-cluster"] = backup
+    for attempt in (namespace.run_once, delivery_for(cluster).check, namespace.start_pod):
+        with pytest.raises(CommandFailed, match="locks-cluster is out of date") as refusal:
+            attempt()
+    assert (namespace.objects["locks-cluster"], namespace.secret("nodes")) == (backup, current)
+
+    assert "delete secret locks-nodes" in str(refusal.value.hint)
+    del namespace.objects["locks-nodes"]
+    namespace.run_once()
+    assert namespace.secret("nodes") == revoked
 
 
 @pytest.mark.parametrize("is_current", [True, False])

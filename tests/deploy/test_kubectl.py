@@ -15,6 +15,7 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
 from ticketing.deploy.kubernetes import kubectl as publisher
 from ticketing.inputs.platforms import Pod
+from ticketing.operate.credentials import survey
 from ticketing.operate.credentials.delivery import delivery_for
 
 HOST = "node-2.locks.shop.svc"
@@ -71,6 +72,7 @@ def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, cal
 
     assert not publish()
     installed = manifests(directory)["ticketing-nodes"]
+    calls.unlink()
     assert not publish()
 
     (tmp_path / "live.json").write_text(json.dumps(installed))
@@ -94,6 +96,26 @@ def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, cal
     kubectl("echo refused >&2; exit 1")
     with pytest.raises(AdminError, match="kubectl get failed: refused"):
         publish()
+
+
+def test_manifests_are_written_again_only_after_a_check_or_with_a_warning(tmp_path, monkeypatch, capsys):
+    def refuse(_node):
+        raise AdminError("unauthorized", "the admin token is missing or wrong")
+
+    def deploy(image):
+        code = main(["deploy", "kubernetes", "--image", image, "--force", "--config", str(directory)])
+        return code, " ".join(capsys.readouterr().err.split())
+
+    directory = init(tmp_path, pod_hosts())
+    assert "revoked" not in deploy("first")[1]
+    code, errors = deploy("second")
+    assert (code, "brings revoked credentials back" in errors) == (0, True)
+
+    monkeypatch.setenv(port_forward.KUBECTL, "kubectl")
+    monkeypatch.setattr(survey, "node_status", refuse)
+    code, errors = deploy("third")
+    assert (code, survey.OUTDATED in errors) == (9, True)
+    assert "third" not in (directory / "deploy/kubernetes/ticketing.yaml").read_text()
 
 
 @pytest.mark.slow

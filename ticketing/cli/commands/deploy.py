@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ticketing.advice import Command, cmd
-from ticketing.advice.programs import kubectl, wait_for_rollout
+from ticketing.advice.programs import KUBECTL, kubectl, wait_for_rollout
 from ticketing.cli.context import Context
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.config.directory.find import node_files
@@ -170,6 +171,8 @@ def kubernetes(
 
     The nodes' hosts must be pod DNS names, such as node-1.ticketing.default.svc.cluster.local. They determine
     the Service name and the namespace. The Helm chart is an alternative that needs no cluster directory.
+
+    With TICKETING_KUBECTL, it exits with 9 and writes nothing if this directory is out of date.
     """
     from ticketing.deploy.kubernetes.manifests import first_pod, kubernetes_files, volume_size
 
@@ -177,6 +180,7 @@ def kubernetes(
     files = kubernetes_files(cluster, image, volume_size(storage, out))
     _check_image(cluster, image)
     is_first = not exists(out / "ticketing.yaml")
+    _check_credentials(cluster, is_first=is_first)
     namespace = first_pod(cluster).namespace
     wait = wait_for_rollout(_near(out / "rollout.sh"), namespace, len(cluster.nodes))
     result = _write(cluster, files, out, [kubectl("", "apply", "-f", _near(out)), wait], force)
@@ -269,6 +273,21 @@ def _check_image(cluster: DeployedCluster, image: str) -> None:
     if any(node.settings.chronyc for node in cluster.nodes.values()):
         warn(
             "clock.chronyc is set, but the standard image has no chronyc; unset it, or no lock will be granted"
+        )
+
+
+def _check_credentials(cluster: DeployedCluster, *, is_first: bool) -> None:
+    """Applying the manifests replaces the nodes' credentials, and kubectl checks nothing."""
+    from ticketing.config.directory.cluster import ClusterDirectory
+    from ticketing.operate.credentials.survey import Survey, take_survey
+
+    survey = take_survey(ClusterDirectory(cluster.path)) if os.environ.get(KUBECTL) else Survey()
+    if survey.outdated:
+        raise survey.refusal(f"; without {KUBECTL} it checks nothing, and can bring revoked credentials back")
+    if not (is_first or survey.views):
+        warn(
+            "no node has confirmed that this directory is current, and applying an outdated secrets.yaml brings"
+            f" revoked credentials back; to check, repeat this command with {KUBECTL}=kubectl while the nodes run"
         )
 
 

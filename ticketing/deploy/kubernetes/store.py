@@ -1,7 +1,8 @@
 """Keep the cluster directory of a Helm release in a Secret, and derive the release's other Secrets from it.
 
 Invariant: the directory is stored before any Secret that is derived from it. So a new admin pod never finds a
-directory that is older than what the nodes have loaded. A Secret that the chart did not make is never changed.
+directory that is older than what the nodes have loaded, unless a restore has put it there. Such a directory is neither
+changed nor published. A Secret that the chart did not make is never changed.
 """
 
 from __future__ import annotations
@@ -23,10 +24,13 @@ from typing import Any, NamedTuple
 from ticketing.admin.errors import AdminError
 from ticketing.config.credentials.certificate_files import signing_ca
 from ticketing.config.credentials.named_files import find_named, secret_in_use
+from ticketing.config.credentials.revisions import revision_of
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.journal import digest, lock_directory
 from ticketing.config.edit import replace_file
 from ticketing.config.issuing import make_node_certificate
+from ticketing.config.revision import read_revision
+from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.deploy.cluster import DeployedCluster, read_cluster
 from ticketing.deploy.kubernetes import api
 from ticketing.deploy.kubernetes.release import SCRAPE_TOKEN, Release, applied_settings, read_state
@@ -92,8 +96,8 @@ def _unpack_checked(release: Release, archive: bytes, root: Path) -> None:
 
 def publish(root: Path, refresh: bool) -> bool:
     """Store the directory, and update the derived Secrets and the disruption budget. The caller holds its lock."""
-    if not exists(_seen_file(root)):
-        return False  # Some other directory than the release's.
+    if not belongs_to_release(root):
+        return False
     release = Release.from_environment()
     if release.gateway_hosts:
         _renew_gateway_certificate(release, root)
@@ -102,6 +106,28 @@ def publish(root: Path, refresh: bool) -> bool:
     api.merge(release.budget_path, {"spec": _budget(cluster)})
     _update_derived(release, cluster, refresh=refresh)
     return True
+
+
+def belongs_to_release(root: Path) -> bool:
+    """Return whether this is the admin pod's own directory, and not a copy or another cluster's."""
+    return exists(_seen_file(root))
+
+
+def require_current(release: Release, root: Path) -> None:
+    """Fail if the stored directory has missed a change of credentials, as one from an old backup has."""
+    published = (api.get(release.secret_path("nodes")) or {}).get("data", {}).get("node-1.toml")
+    if not published or not is_stored(root):
+        return
+    revision = read_revision(base64.b64decode(published).decode(errors="replace"))[0]
+    with stored_copy(root) as copy:
+        if revision <= revision_of(ClusterDirectory(copy).all_nodes()):
+            return
+    raise CommandFailed(
+        f"the Secret {release.name}-cluster is out of date: the nodes have newer credentials; nothing was changed",
+        ExitCode.UNHEALTHY,
+        hint="restore it from a newer backup; to use it anyway, which can bring revoked credentials back, run "
+        + release.kubectl("delete", "secret", f"{release.name}-nodes"),
+    )
 
 
 def is_stored(root: Path) -> bool:
@@ -188,13 +214,15 @@ def _store(release: Release, root: Path, archive: bytes) -> None:
     path = release.secret_path("cluster")
     stored = api.get(path)
     # A write whose response was lost has already stored this archive.
-    if (found := _archive_in(stored)) != archive:
-        if stored is not None and (not found or found != _seen_file(root).read_bytes()):
-            raise AdminError(
-                "kubernetes",
-                f"the change was not saved, because something else has changed the Secret {release.name}-cluster",
-                "repeat the change in 15 seconds, when the admin pod has reloaded the cluster directory",
-            )
+    is_new = (found := _archive_in(stored)) != archive
+    if is_new and stored is not None and (not found or found != _seen_file(root).read_bytes()):
+        raise AdminError(
+            "kubernetes",
+            f"the change was not saved, because something else has changed the Secret {release.name}-cluster",
+            "repeat the change in 15 seconds, when the admin pod has reloaded the cluster directory",
+        )
+    require_current(release, root)
+    if is_new:
         secret = _secret(release, "cluster", {ARCHIVE: archive})
         # Both requests fail if another pod has written the Secret since it was read.
         if stored is None:
