@@ -17,6 +17,7 @@ from ticketing.deploy.kubernetes import kubectl as publisher
 from ticketing.inputs.platforms import Pod
 from ticketing.operate.credentials import survey
 from ticketing.operate.credentials.delivery import delivery_for
+from ticketing.operate.diagnostics import checks
 
 HOST = "node-2.locks.shop.svc"
 
@@ -136,3 +137,8 @@ def test_only_a_command_that_succeeds_publishes(calls, tmp_path, command, succee
     set_values(directory / "node-1/node.toml", {"log.level": "debug"})
     assert (main([*command.split(), "--config", str(directory)]) == 0) == succeeds
     assert (tmp_path / "applied").exists() == succeeds
+
+
+def test_doctor_looks_up_no_name_that_kubectl_reaches(kubectl):
+    kubectl("exit 1")
+    assert [finding.subject for finding in checks.names([f"{HOST}:7225", "localhost:7225"])] == ["localhost"]
