@@ -23,11 +23,29 @@ PURE_PYTHON = {"docker build": "docker build --build-arg COMPILE=0"}
 
 class ComposeOperator(Operator):
     user = "user"
-    ticketing = "docker compose run --rm -T cli"
+    ticketing = manager = "docker compose run --rm -T cli"
+    manager_python = "docker compose run --rm -T --entrypoint python cli"
+    client_directory = "/cluster"
     client_command = (
         "docker run --rm --network ticketing_default -v /srv/client.py:/client.py --user root --entrypoint python"
-        " -v /home/user/ticketing-cluster:/cluster:ro ticketing:local /client.py /cluster/client.toml"
+        " -v /home/user/ticketing-cluster:/cluster:ro ticketing:local /client.py"
     )
+
+    def in_copy(self, command):
+        return self.try_shell(f"cd ~/before/deploy/compose; {self.manager} {command}")
+
+    def replace_compromised_node(self):
+        self.shell(f"docker compose stop node-2; {self.manager} node list")
+        self.follow("compose", "Replace a node")
+
+    def restart_after_leak(self):
+        self.follow("close-a-leak", "5. Close the old connections", {"ticketing": self.manager})
+
+    @contextlib.contextmanager
+    def without_third_node(self):
+        self.shell("docker compose stop node-3")
+        yield
+        self.shell("./rollout.sh")
 
     def containers(self):
         """Return the id and the image's id of each node's container."""

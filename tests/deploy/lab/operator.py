@@ -19,7 +19,13 @@ class Operator:
 
     user = "root"
     ticketing = "ticketing"
-    client_command = "/opt/ticketing/bin/python /srv/client.py /root/ticketing-cluster/client.toml"
+    manager = "ticketing"
+    """How the commands that change the cluster directory are run."""
+    manager_python = "/opt/ticketing/bin/python"
+    """A Python that has the directory and the network of `manager`."""
+    client_command = "/opt/ticketing/bin/python /srv/client.py"
+    client_directory = "/root/ticketing-cluster"
+    """Where the client finds the cluster directory."""
     within_s = 300
     """The time limit of one command."""
     wait_s, poll_s = 180, 0.5
@@ -90,6 +96,15 @@ class Operator:
         return int(token)
 
     @contextlib.contextmanager
+    def finishing_the_upgrade(self):
+        """The cluster must refuse a weight before the block, and grant one after it."""
+        weighted = "acquire pool --limit 3 --weight 2 --wait 30 --lease 1"
+        refusal = self.try_shell(f"{self.ticketing} {weighted}")
+        assert (refusal.returncode != 0, "finish-upgrade" in refusal.stderr) == (True, True)
+        yield
+        assert self.run(weighted)["slots"] == [0, 1]
+
+    @contextlib.contextmanager
     def resuming(self):
         """The block may interrupt the service. The domain, its members and a lock with a 200 s lease must survive."""
 
@@ -105,25 +120,27 @@ class Operator:
         assert self.fencing_token() > int(token)
 
     @contextlib.contextmanager
-    def client(self):
-        """Run the client during the block. It must keep its lock throughout, and get grants before and after."""
-        self._start_client()
+    def client(self, *teams):
+        """Run the client during the block. It must keep its locks throughout, and get grants before and after.
 
-        def lines():
-            text = self._client_log()
-            assert "Traceback" not in text, text[-3000:]
-            return text.splitlines()
+        It uses the cluster's client token, and the named tokens `teams`.
+        """
+        self._start_client(teams)
+        lines = self.client_lines
 
         def tokens():
             return [int(line.split()[1]) for line in lines() if line.startswith("granted ")]
 
+        def held():
+            return [self.run(f"locks show held-{n}")["lock"]["token"] for n in range(1 + len(teams))]
+
         try:
-            wait_for(lambda: "holding" in lines() and tokens(), "the client holds its lock")
-            held = self.run("locks show held")
+            wait_for(lambda: "holding" in lines() and tokens(), "the client holds its locks")
+            before = held()
             yield
             count = len(tokens())
             wait_for(lambda: len(tokens()) > count + 2, "the client gets further grants")
-            assert self.run("locks show held")["lock"]["token"] == held["lock"]["token"]
+            assert held() == before
         finally:
             self._stop_client()
         assert lines()[-1] == "released"
@@ -131,10 +148,46 @@ class Operator:
         times = [float(line.split()[2]) for line in lines() if line.startswith("granted ")]
         print(f"The longest pause between two grants was {max(b - a for a, b in pairwise(times)):.2f} s.")
 
-    def _start_client(self):
+    def client_lines(self):
+        """Return what the client has printed. Fail if it has seen an error."""
+        text = self._client_log()
+        assert "Traceback" not in text, text[-3000:]
+        return text.splitlines()
+
+    def signal_client(self, name):
+        self.machine.check(f"systemctl kill --kill-whom main --signal {name} client")
+
+    def hand_out(self):
+        """Give the client its current files. Here it reads them from the cluster directory."""
+
+    def beside_directory(self, script):
+        """Run a shell script in the directory that contains the cluster directory."""
+        return self.shell(f"true; cd; {script}")
+
+    def in_copy(self, command):
+        """Run a `ticketing` command in the copy `before` of the cluster directory."""
+        return self.try_shell(f"{self.manager} {command} --config before")
+
+    def replace_compromised_node(self):
+        self.machines["b.example"].power_off()
+        self.prepare("d.example")
+        self.follow("close-a-leak", "1. Cut off access")
+
+    def restart_after_leak(self):
+        self.follow("close-a-leak", "5. Close the old connections")
+
+    @contextlib.contextmanager
+    def without_third_node(self):
+        self.machines["c.example"].check("systemctl stop ticketing@node-3")
+        yield
+        self.machines["c.example"].check("systemctl start ticketing@node-3")
+
+    def _start_client(self, teams):
         self.machine.write({"/srv/client.py": CLIENT.read_text(), "/srv/client.log": ""})
         options = "--collect -u client -p KillMode=mixed -p StandardOutput=append:/srv/client.log"
-        self.machine.check(f"systemd-run {options} {self.client_command}")
+        folders = (self.client_directory, *(f"{self.client_directory}/tokens/{team}" for team in teams))
+        files = " ".join(f"{folder}/client.toml" for folder in folders)
+        self.machine.check(f"systemd-run {options} {self.client_command} {files}")
 
     def _client_log(self):
         return self.machine.path("/srv/client.log").read_text()

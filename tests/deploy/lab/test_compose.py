@@ -1,11 +1,14 @@
 """compose.md, with Compose and the pure Python image."""
 
+import json
 import re
 
 import pytest
 
+from tests.deploy.lab import credentials
 from tests.deploy.lab.compose import PURE_PYTHON, compose_host
 from tests.deploy.lab.machines import wait_for
+from tests.support.runbook import code_blocks
 
 BROKEN = """FROM ticketing:local
 USER root
@@ -65,6 +68,36 @@ def test_restart_and_rotation_lose_no_lock(operator):
         hint = operator.try_shell("docker compose run --rm cli node start").stderr
         operator.shell(re.search(r"hint: .*`(.*)`", hint)[1])
     assert [node["node_id"] for node in operator.healthy()["nodes"]] == ids
+
+
+@pytest.mark.parametrize("procedure", credentials.PROCEDURES)
+def test_change_of_credentials(operator, procedure):
+    procedure(operator)
+
+
+def test_second_cluster_needs_its_own_project_and_leaves_the_first_alone(operator):
+    (block,) = code_blocks("compose", "Run a second cluster on the host", "sh")
+    init, deploy, rollout = block.splitlines()
+    before = operator.containers()
+    with operator.client():
+        operator.beside_directory(f"{init}; {deploy.removesuffix(' --project staging')}")
+        refusal = operator.try_shell(f"cd; {rollout}")
+        assert refusal.returncode == 1
+        assert "belongs to containers from /home/user/ticketing-cluster/deploy/compose" in refusal.stderr
+        assert operator.containers() == before
+
+        operator.beside_directory(f"{deploy} --force; {rollout}")
+        status = operator.try_shell(f"cd ~/staging/deploy/compose; {operator.manager} status -o json")
+        assert json.loads(status.stdout)["domain"] not in (None, operator.healthy()["domain"])
+        operator.shell("docker network inspect --format ok staging_default")
+
+        # A moved directory is refused until the hint's command names its old place.
+        operator.beside_directory("mv staging moved")
+        refusal = operator.try_shell("cd ~/moved/deploy/compose; ./rollout.sh")
+        hint = re.search("has moved, run: (.*)", refusal.stderr)[1]
+        operator.beside_directory(f"cd moved/deploy/compose; {hint}; ./rollout.sh")
+        operator.beside_directory("cd moved/deploy/compose; docker compose --profile nodes down")
+    assert operator.containers() == before
 
 
 @pytest.mark.parametrize("running", [True, False])

@@ -27,6 +27,8 @@ def test_upgrade_loses_no_lock(installation, tmp_path_factory, compiled):
         before = operator.healthy()
         with operator.client():
             operator.follow("compose", "Upgrade", None if compiled else PURE_PYTHON)
+            with operator.finishing_the_upgrade():
+                operator.shell("docker compose run --rm cli finish-upgrade --yes")
         assert operator.healthy()["domain"] == before["domain"]
         assert "no service selected" in operator.try_shell("docker compose up -d").stderr
         for node in operator.containers():

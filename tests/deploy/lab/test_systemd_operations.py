@@ -39,6 +39,8 @@ def test_upgrade_loses_no_lock(systemd_cluster):
             if machine.is_on:
                 layers.copy_source(machine.path("/root/checkout"))
         operator.follow("restart-and-upgrade", "Upgrade")
+        with operator.finishing_the_upgrade():
+            operator.follow("restart-and-upgrade", "Finish the upgrade")
         after = operator.healthy()
         assert after["domain"] == before["domain"]
         for old, new in zip(before["nodes"], after["nodes"], strict=True):

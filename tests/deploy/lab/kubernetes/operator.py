@@ -1,9 +1,11 @@
 """Follows the Kubernetes pages in a namespace of its own, and runs the client there as a pod."""
 
+import base64
 import contextlib
 import fcntl
 import json
 import secrets
+import shlex
 import time
 
 import yaml
@@ -17,7 +19,9 @@ CHART = "~/ticketing/ticketing/deploy/chart"
 SMALL = "--set resources.requests.cpu=100m"
 """Lets several releases share the workers, each of which has only the real machine's processors."""
 CHANGE = f"helm upgrade ticketing {CHART} --reset-then-reuse-values"
-ADMIN = "kubectl exec deploy/ticketing-admin -- ticketing"
+IN_ADMIN_POD = "kubectl exec deploy/ticketing-admin -- "
+ADMIN = f"{IN_ADMIN_POD}ticketing"
+REFERENCE = "docs/reference/kubernetes.md"
 
 _ENTER = """
 mkdir -p ~/.kube
@@ -41,10 +45,12 @@ class KubernetesOperator(Operator):
     within_s = 420
     pod = "ticketing-node-1"
     """The pod in which the test runs its own `ticketing` commands."""
+    at_directory = IN_ADMIN_POD
+    """Precedes a command that needs the cluster directory."""
 
     def __init__(self, lab, turn):
         super().__init__(lab.hosts)
-        self.lab, self._turn = lab, turn
+        self.lab, self._turn, self._teams = lab, turn, ()
         self.namespace = f"test-{secrets.token_hex(3)}"
         self._directory = self.home = f"/root/{self.namespace}"
         # The workers already have the images, and there is no registry.
@@ -54,6 +60,14 @@ class KubernetesOperator(Operator):
     @property
     def ticketing(self):
         return f"kubectl exec {self.pod} -- ticketing"
+
+    @property
+    def manager(self):
+        return f"{self.at_directory}ticketing"
+
+    @property
+    def manager_python(self):
+        return f"{self.at_directory}/opt/ticketing/bin/python"
 
     def try_shell(self, command, **options):
         command = command.replace(".default.svc.", f".{self.namespace}.svc.")
@@ -169,14 +183,72 @@ class KubernetesOperator(Operator):
         self.machine.write({f"{self.home}/item.json": json.dumps(item)})
         self.shell("kubectl create --validate=false --filename ~/item.json")
 
-    def _start_client(self):
-        pod = self.application()
+    def beside_directory(self, script):
+        return self.shell(f"{self.at_directory}sh -ec {shlex.quote(script)}")
+
+    def replace_compromised_node(self):
+        self.shell(f"{self.manager} node list")
+        self.shell(f"{self.manager} node replace --node 2 --yes --no-wait")
+        self.shell(f"kubectl delete pod {self._stateful_set}-2")
+        self.shell(f"{self.manager} node replace --node 2")
+        self.wait_for_pods()
+
+    def restart_after_leak(self):
+        self.follow("kubernetes", "Restart", {"ticketing-node": self._stateful_set})
+        self.wait_for_pods()
+
+    @contextlib.contextmanager
+    def without_third_node(self):
+        self.shell(f"kubectl scale statefulset/{self._stateful_set} --replicas 2")
+        self.wait_for_pods(2)
+        yield
+        self.shell(f"kubectl scale statefulset/{self._stateful_set} --replicas 3")
+        self.wait_for_pods()
+
+    @property
+    def _stateful_set(self):
+        return self.pod.rpartition("-")[0]
+
+    def signal_client(self, name):
+        self.shell(f"kubectl exec client -- sh -c 'kill -s {name} 1'")
+
+    def hand_out(self):
+        """Copy the teams' tokens, and wait for the client's mounts. The pages allow two minutes for that."""
+        self._copy_team_secrets()
+        for secret, folder in self._client_mounts().items():
+            data = self.get(f"secret {secret}")["data"]
+            wanted = b"".join(map(base64.b64decode, data.values())).decode()
+            read = "kubectl exec client -- cat " + " ".join(f"{folder}/{file}" for file in data)
+            wait_for(
+                lambda read=read, wanted=wanted: self.try_shell(read, quiet=True).stdout == wanted,
+                f"the client has the new Secret {secret}",
+                step_s=2,
+            )
+
+    def _copy_team_secrets(self):
+        """Each copy has its team's name, because it stays in this namespace."""
+        (block,) = code_blocks(REFERENCE, "Give a team its own token", "sh")
+        copy = block.partition("\n")[2].replace("ticketing-client --namespace billing", "billing")
+        for team in self._teams:
+            self.shell(copy.replace(IN_ADMIN_POD, self.at_directory).replace("billing", team))
+
+    def _client_mounts(self):
+        return {"ticketing-client": "/etc/ticketing", **{team: f"/etc/{team}" for team in self._teams}}
+
+    def _start_client(self, teams):
+        self._teams, pod = teams, self.application()
+        self._copy_team_secrets()
+        for team in teams:
+            pod["spec"]["volumes"].append(
+                {"name": team, "secret": {"secretName": team, "defaultMode": 0o440}}
+            )
+            pod["spec"]["containers"][0]["volumeMounts"].append({"name": team, "mountPath": f"/etc/{team}"})
         pod["metadata"]["name"] = "client"
         pod["spec"]["containers"][0]["command"] = [
             "python",
             "-c",
             CLIENT.read_text(),
-            "/etc/ticketing/client.toml",
+            *(f"{folder}/client.toml" for folder in self._client_mounts().values()),
         ]
         # Without a request, a busy worker would starve the client until it loses its lock.
         pod["spec"]["containers"][0]["resources"] = {"requests": {"cpu": "100m"}}
@@ -205,18 +277,25 @@ class KubernetesOperator(Operator):
             )
 
 
+class ManifestOperator(KubernetesOperator):
+    """Has the cluster directory in the home directory, and installs the manifests of `deploy kubernetes`."""
+
+    pod = "node-1"
+    at_directory = ""
+
+
 def is_ready(pod):
     conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions", ())}
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
 
 @contextlib.contextmanager
-def own_namespace(lab):
+def own_namespace(lab, kind=KubernetesOperator):
     """Yield the operator of a new namespace that enforces the `restricted` Pod Security level."""
     with FOLDER.with_suffix(".turn").open("w") as turn:
         fcntl.flock(turn, fcntl.LOCK_SH)
         lab.add_volumes()
-        operator = KubernetesOperator(lab, turn)
+        operator = kind(lab, turn)
         operator.shell(_ENTER.format(namespace=operator.namespace))
         try:
             yield operator

@@ -32,7 +32,7 @@ def test_two_releases_share_a_namespace(operator):
     with operator.client():
         operator.shell(f"helm install other {CHART} --set image=registry.example/ticketing:1 {SMALL} --wait")
         # The client holds this key in the first release.
-        operator.shell(f"{other} acquire held --wait 5")
+        operator.shell(f"{other} acquire held-0 --wait 5")
         operator.follow(
             "kubernetes",
             "Uninstall",

@@ -3,25 +3,23 @@
 import pytest
 
 from tests.deploy.lab import layers
-from tests.deploy.lab.kubernetes.operator import own_namespace
+from tests.deploy.lab.kubernetes.operator import REFERENCE, ManifestOperator, own_namespace
 from tests.support.releases import LAST_RELEASE
 from tests.support.runbook import commands
 
-PAGE = "docs/reference/kubernetes.md"
 APPLY = "kubectl apply -f ticketing-cluster/deploy/kubernetes"
 
 
 @pytest.fixture
 def operator(lab):
-    with own_namespace(lab) as operator:
-        operator.pod = "node-1"
+    with own_namespace(lab, ManifestOperator) as operator:
         yield operator
 
 
 def test_cluster_of_the_last_release_moves_to_the_new_manifests_and_follows_the_page(operator):
     operator.lab.load({"released": []}, LAST_RELEASE)
     layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
-    init = commands(PAGE, "Install")[0].command
+    init = commands(REFERENCE, "Install")[0].command
     for command in (init, "ticketing deploy kubernetes --image registry.example/ticketing:released"):
         operator.shell(f"PYTHONPATH=~/released {command}")
     operator.shell(APPLY)
@@ -29,24 +27,26 @@ def test_cluster_of_the_last_release_moves_to_the_new_manifests_and_follows_the_
     domain = operator.healthy()["domain"]
 
     with operator.client():
-        operator.follow(PAGE, "Upgrade")
+        operator.follow(REFERENCE, "Upgrade")
         assert operator.images() == {"2"}
-        operator.follow(PAGE, "Run commands")
+        operator.follow(REFERENCE, "Run commands")
+        with operator.finishing_the_upgrade():
+            operator.shell("ticketing finish-upgrade --yes")
         for section, nodes in (("Grow to five nodes", 5), ("Shrink to three nodes", 3)):
-            operator.follow(PAGE, section)
+            operator.follow(REFERENCE, section)
             operator.wait_for_pods(nodes)
             assert operator.healthy()["redundancy"] == nodes // 2
             assert operator.get("pdb ticketing")["spec"]["minAvailable"] == nodes - 1
         before = operator.get("secret ticketing-nodes")["data"]
-        operator.follow(PAGE, "Rotate credentials")
+        operator.follow(REFERENCE, "Rotate credentials")
         assert operator.get("secret ticketing-nodes")["data"]["node-1.pem"] != before["node-1.pem"]
     assert operator.healthy()["domain"] == domain
 
 
 def test_manifests_that_are_applied_again_do_not_grant_a_held_key(operator):
-    operator.follow(PAGE, "Install")
+    operator.follow(REFERENCE, "Install")
     operator.run("acquire seat --lease 250")
-    operator.follow(PAGE, "Uninstall")
+    operator.follow(REFERENCE, "Uninstall")
     assert operator.get("pods,pvc,secrets")["items"] == []
     operator.shell(APPLY)
     operator.assert_waits_for_old_leases("seat")

@@ -1,7 +1,13 @@
 """kubernetes.md: the procedures that change a release's members or credentials."""
 
+import json
+
+import pytest
+
+from tests.deploy.lab import credentials
 from tests.deploy.lab.kubernetes.operator import ADMIN
-from tests.deploy.lab.operator import REFUSED
+from tests.deploy.lab.machines import wait_for
+from tests.deploy.lab.operator import REFUSED, UNHEALTHY
 
 RESTART_ADMIN = (
     "kubectl rollout restart deploy/ticketing-admin && kubectl rollout status deploy/ticketing-admin"
@@ -29,6 +35,31 @@ def test_rotation_loses_no_lock_and_revokes_the_old_credentials(operator):
         assert operator.try_shell(f"{ADMIN} {command} --config before").returncode == REFUSED
     assert operator.pod_ids() == pods
     operator.shell("helm test ticketing")
+
+
+@pytest.mark.parametrize("procedure", credentials.PROCEDURES)
+def test_change_of_credentials(operator, procedure):
+    procedure(operator)
+
+
+def test_restored_directory_does_not_bring_a_revoked_token_back(operator):
+    def backup():
+        return {"data": operator.get("secret ticketing-cluster")["data"]}
+
+    def restore(saved):
+        operator.machine.write({f"{operator.home}/backup.json": json.dumps(saved)})
+        operator.shell("kubectl patch secret ticketing-cluster --patch-file ~/backup.json")
+
+    operator.shell(f"{ADMIN} token add --name revoked")
+    old = backup()
+    operator.shell(f"{ADMIN} token remove revoked --yes")
+    current, nodes = backup(), operator.get("secret ticketing-nodes")["data"]
+    restore(old)
+    operator.wait_for_log("the Secret ticketing-cluster is out of date")
+    assert operator.try_shell(f"{ADMIN} token add --name other").returncode == UNHEALTHY
+    assert operator.get("secret ticketing-nodes")["data"] == nodes
+    restore(current)
+    wait_for(lambda: operator.try_shell(f"{ADMIN} doctor").returncode == 0, "the pod reloads", step_s=5)
 
 
 def test_node_with_a_lost_volume_rejoins(operator):

@@ -233,3 +233,9 @@ def test_last_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(op
         )
         operator.shell("helm rollback ticketing 1 --wait")
     assert operator.images() == {version}
+    with operator.client():
+        operator.follow("kubernetes", "Upgrade")
+        pods = operator.pod_ids()
+        with operator.finishing_the_upgrade():
+            operator.follow("kubernetes", "Finish the upgrade")
+        assert operator.pod_ids() == pods
