@@ -33,6 +33,13 @@ _NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
 """The beginnings of the keys that `config set` refuses, with the reason and the hint."""
 
 
+def refuse_managed_key(key: str) -> None:
+    """Raise `ConfigError` for a key that belongs to one node, or that another command changes."""
+    for beginnings, (reason, hint) in _NOT_SETTINGS.items():
+        if key.startswith(beginnings):
+            raise config_error(reason, key=key, hint=hint)
+
+
 def parse_setting(node: LoadedNode, key: str, text: str | None) -> object:
     """Convert a value from the command line to the key's type. None, which removes the key, stays None.
 
@@ -42,9 +49,7 @@ def parse_setting(node: LoadedNode, key: str, text: str | None) -> object:
         ConfigError: `key` is not a setting that all nodes can share.
 
     """
-    for beginnings, (reason, hint) in _NOT_SETTINGS.items():
-        if key.startswith(beginnings):
-            raise config_error(reason, key=key, hint=hint)
+    refuse_managed_key(key)
     current = settings_of(node.model)
     if key not in current:
         same_name = [each for each in current if each.partition(".")[2] == key]

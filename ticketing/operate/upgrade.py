@@ -17,7 +17,7 @@ from ticketing.config.load import LoadedNode
 from ticketing.config.node_settings import checked_edits
 from ticketing.console import steps
 from ticketing.console.errors import CommandFailed, ExitCode
-from ticketing.console.words import listed
+from ticketing.console.words import listed, sentence
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.confirm import confirm
 from ticketing.operate.credentials.delivery import Delivery
@@ -34,6 +34,7 @@ from ticketing.operate.settings import all_nodes
 from ticketing.releases import FINISHED
 
 _REASON = "the upgrade is finished"
+_MAKE_SURE = "make sure that every node runs 2.0 before it gets its file, which 1.10 cannot start from"
 _QUESTION = (
     "This finishes the upgrade to 2.0, which allows weights. It cannot be undone: the cluster then refuses nodes of"
     " 1.10, so it ends the chance of a rollback."
@@ -47,6 +48,8 @@ class Finished(NamedTuple):
     confirmed: list[str]
     """The nodes that have loaded a `node.toml` with the cluster version."""
     unconfirmed: list[str]
+    unchecked: list[str]
+    """The nodes that did not answer, and so may still run 1.10. Only `files_only` allows any."""
 
 
 def finish_upgrade(cluster: ClusterDirectory, *, files_only: bool, yes: bool) -> Finished:
@@ -60,21 +63,24 @@ def finish_upgrade(cluster: ClusterDirectory, *, files_only: bool, yes: bool) ->
         survey = take_survey(cluster, read_hosts=False) if files_only else rollout.survey
         require_no_replacement(cluster, "cluster version")
         silent = _check_nodes(nodes, survey, allow_silent=files_only)
+        unchecked = [f"this command cannot reach {listed(silent)}; {_MAKE_SURE}"] if silent else []
         changes = checked_edits([node.file for node in nodes], {"cluster.cluster_version": FINISHED})
         if not files_only:
             delivery.remember(nodes)
         # One node with the version has ended the chance of a rollback, so a second run has nothing to ask.
         if not any(status.cluster_version >= FINISHED for status in survey.statuses.values()):
-            unchecked = f"\nThis command cannot reach {listed(silent)}. Make sure that every node runs 2.0."
-            confirm(_QUESTION + unchecked * bool(silent), cluster=cluster, yes=yes)
+            confirm(
+                _QUESTION + "".join(f"\n{sentence(text)}" for text in unchecked), cluster=cluster, yes=yes
+            )
         cluster.commit(changes)
         outcome = rollout.deliver(_REASON, withdraws=False)
         if files_only:
-            return Finished(outcome, [], names)
+            outcome.warnings = [*outcome.warnings, *unchecked]
+            return Finished(outcome, [], names, silent)
         lagging = _await_confirmation(delivery, nodes := cluster.nodes())
     outcome.failures += [(name, why) for name, why in lagging.items() if name not in dict(outcome.failures)]
     outcome.remedy = _remedy(delivery, [node for node in nodes if node.name in lagging])
-    return Finished(outcome, [name for name in names if name not in lagging], list(lagging))
+    return Finished(outcome, [name for name in names if name not in lagging], list(lagging), silent)
 
 
 def _check_nodes(nodes: Sequence[LoadedNode], survey: Survey, *, allow_silent: bool) -> list[str]:

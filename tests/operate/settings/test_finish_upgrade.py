@@ -69,7 +69,8 @@ def test_files_only_names_the_unchecked_node_and_delivers_nothing(site):
     site.kill("c")
     code, said = site.told("finish-upgrade --files-only")
     assert (code, "cannot reach node-3" in said) == (2, True)
-    assert site.told(FINISH, "--files-only")[0] == 0
+    code, said = site.told(FINISH, "--files-only")
+    assert (code, "cannot reach node-3" in said, "ends the chance of a rollback" in said) == (0, True, True)
     assert versions(site) == [(1, 1)] * 2
     assert {load_node(file).settings.node.cluster_version for file in site.root.glob("*/node.toml")} == {2}
 

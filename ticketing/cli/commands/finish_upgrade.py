@@ -25,18 +25,26 @@ def finish_upgrade(files_only: FilesOnly = False, *, context: DirectoryContext, 
     With --files-only, it checks only the nodes that answer.
     """
     name_cluster(cluster := context.cluster.whole())
-    outcome, confirmed, unconfirmed = upgrade.finish_upgrade(cluster, files_only=files_only, yes=yes)
+    outcome, confirmed, unconfirmed, unchecked = upgrade.finish_upgrade(
+        cluster, files_only=files_only, yes=yes
+    )
     if files_only:
         lines = [
             f"Set cluster_version to {FINISHED} in every node.toml.",
             "The upgrade is finished when the nodes have these files. No restart is needed.",
+            "That ends the chance of a rollback to 1.10.",
         ]
     elif unconfirmed:
         lines = [f"The upgrade is not finished on {listed(unconfirmed)}."]
     else:
         lines = [
             f"The upgrade is finished on {listed(confirmed)}.",
-            "The cluster now allows weights, and refuses nodes of 1.10.",
+            "The cluster now allows weights, and can no longer roll back to 1.10.",
         ]
-    fields = {"cluster_version": FINISHED, "confirmed": confirmed, "unconfirmed": unconfirmed}
+    fields = {
+        "cluster_version": FINISHED,
+        "confirmed": confirmed,
+        "unconfirmed": unconfirmed,
+        "unchecked": unchecked,
+    }
     return outcome.result(fields, lines)
