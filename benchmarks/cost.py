@@ -1,4 +1,4 @@
-"""Compare the servers' CPU time for uncontended locks with that of an older revision.
+"""Compare the servers' CPU time for uncontended locks with that of an older tree.
 
 Both clusters run at the same time under the same fixed load, so that changes in machine speed affect both alike.
 """
@@ -105,7 +105,7 @@ async def drive(loads: list[Load], rate: int, pairs: int, keys: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--revision", default=LAST_RELEASE, help="default: the last release")
+    parser.add_argument("--before", type=Path, help="the other tree; default: the last release, not compiled")
     parser.add_argument("--rate", type=int, default=2_000, help="pairs a second on each cluster, at most")
     parser.add_argument("--pairs", type=int, default=300_000, help="acquires and releases in each round")
     parser.add_argument("--keys", type=int, default=200, help="the history indexes keys that recur often")
@@ -113,7 +113,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.keys < options.rate * TICK_S:
         parser.error(f"this rate needs --keys {options.rate * TICK_S:.0f} or more, or calls would wait")
-    programs = checkout(options.revision), PROJECT
+    programs = (options.before or checkout(LAST_RELEASE)).resolve(), PROJECT
     ratios = [uvloop.run(ratio_of(programs, options)) for _ in range(options.rounds)]
     print(f"Ratio: {statistics.median(ratios):.3f} ({min(ratios):.3f} to {max(ratios):.3f})")
 

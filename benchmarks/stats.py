@@ -151,7 +151,7 @@ def measure(cluster: Cluster, selections: list[list[str]], rounds: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--grants", type=int, default=19_000_000, help="the size of the history")
+    parser.add_argument("--grants", type=int, default=20_000_000, help="the size of the history")
     parser.add_argument("--keys", type=int, default=0, help="the other grants repeat this many keys")
     parser.add_argument("--all-keys", action="store_true", help="compute the row of every key instead")
     parser.add_argument("--file", type=Path, help="keep the history in this file, and reuse it if it exists")
