@@ -15,6 +15,7 @@ from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import GaveUp
 from ticketing.reports.models import GAVE_UP_KINDS, UsagePage
 from ticketing.server.history import block_table, database
+from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.selection import use_of
 
 
@@ -51,6 +52,18 @@ def test_an_end_without_a_wait_gets_that_of_its_running_entry(store, monkeypatch
     store.write([batch_of(0, 2, [release(waited(1, 0))], [waited(0, 700)])], at(2))
     store.write([batch_of(2, 3, [release(grant(0, b"k"), 2), release(grant(2, b"k"))])], at(3))
     assert [row.waited_ms for row in sorted(found(store, kinds=("granted",)).rows)] == [700, 0, None]
+
+
+@pytest.mark.parametrize(("waited_ms", "rewritten"), [(700, False), (-1, True)])
+def test_a_merge_rewrites_a_single_compressed_block_only_to_give_it_waits(store, waited_ms, rewritten):
+    numbers, size = range(SPAN_TOKENS), block_table.COMPRESSED_MIN
+    store.write([batch_of(0, 1, running=[waited(0, 700)])], at(1))
+    store.write([batch_of(1, 2, [release(waited(number, waited_ms)) for number in numbers[:size]])], at(2))
+    store.write([batch_of(2, 3, [release(waited(number, 700)) for number in numbers[size:]])], at(3))
+    assert [block.id for block in store._open().blocks.summaries("blocks")] == (
+        [3, 4] if rewritten else [2, 3]
+    )
+    assert [row.waited_ms for row in found(store, token=waited(0, 0).token).rows] == [700]
 
 
 def test_usage_has_the_rows_of_the_export(store, monkeypatch):
