@@ -14,6 +14,7 @@ import pytest
 from tests.gateway.support import certificates, gateway_process
 from tests.support.waiting import eventually, soon
 from ticketing import TicketBroker
+from ticketing.client.options import tls as client_tls
 from ticketing.config.directory.create import make_cluster
 from ticketing.gateway.cluster_file import ClusterFile
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
@@ -204,6 +205,14 @@ async def test_ca_of_another_cluster_is_ignored_with_its_file(
     assert (await api.request("GET", "/readyz")).code == "ok"
     await api.ok("inspect", key="a")
     assert file.reload_broker("").tls == (tls_cluster.home / "ca/ca.pem").read_bytes()
+
+
+def test_ca_in_openssls_trusted_form_is_read_from_its_file(write, tmp_path):
+    ca = certificates(tmp_path / "ca")[0]
+    ca.write_text(ca.read_text().replace(" CERTIFICATE", " TRUSTED CERTIFICATE"))
+    file = following(write("127.0.0.1:1", tls=ca))
+    assert file._read_cas(str(ca)) == {str(ca): str(ca)}
+    assert len(client_tls.context(file.reload_broker("").tls, None).get_ca_certs()) == 1
 
 
 @pytest.mark.process
