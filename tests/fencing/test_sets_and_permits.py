@@ -18,7 +18,7 @@ from ticketing.fencing import (
 
 
 def ticket(token, *keys, slot=None):
-    return SimpleNamespace(token=token, keys=keys, slot=slot)
+    return SimpleNamespace(token=token, keys=keys, slot=slot, slots=[] if slot is None else [slot])
 
 
 @pytest.fixture
@@ -48,6 +48,13 @@ def test_each_slot_has_its_own_mark(db):
     with pytest.raises(StaleTokenError):
         advance_marks(db, ticket(5, "pool", slot=0))
     assert marks(db) == {"pool 0": 7, "pool 1": 6}
+
+
+@pytest.mark.parametrize("more", [{}, {"slots": []}, {"slots": [1, 5]}, {"slots": 3}])
+def test_a_copy_of_a_permit_that_may_lack_slots_is_refused(db, more):
+    with pytest.raises(ValueError, match=r"copy ticket\.slots too"):
+        advance_marks(db, SimpleNamespace(token=7, keys=["pool"], slot=0, **more))
+    assert marks(db) == {}
 
 
 def test_a_reader_leaves_the_mark(db):

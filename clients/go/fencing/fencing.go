@@ -21,8 +21,7 @@ const DefaultTable = "ticketing_marks"
 // A Grant is the part of a *ticketing.Ticket that fencing reads. If it also has a Lease method, that gives the default
 // of [IdleTimeout]. Otherwise its lease counts as 30 s.
 //
-// A type that copies or wraps a weighted ticket must also have its method Slots() []int. Otherwise only the lowest
-// slot is fenced, which is all that Slot names.
+// A permit must also have the ticket's method Slots() []int, because Slot names only the lowest of its slots.
 type Grant interface {
 	Keys() []string
 	Token() uint64
@@ -146,7 +145,10 @@ type marks struct {
 }
 
 func marksOf(tx any, grant Grant, o options) (m marks, err error) {
-	m = marks{options: o, grant: grant, keys: markKeys(grant), token: grant.Token()}
+	m = marks{options: o, grant: grant, token: grant.Token()}
+	if m.keys, err = markKeys(grant); err != nil {
+		return m, err
+	}
 	m.mysql = o.mysql || usesMySQL(tx)
 	if m.runner, err = runnerFor(tx); err == nil && (len(m.keys) == 0 || m.token == 0 || m.token >= 1<<62) {
 		err = fmt.Errorf("fencing: invalid grant with token %d for %q; pass a ticket", m.token, m.name())
@@ -170,20 +172,21 @@ func cannotLock(key string, err error) error {
 }
 
 // markKeys returns a grant's marks in the order that every library uses, so that row locks cannot deadlock.
-func markKeys(grant Grant) []string {
+func markKeys(grant Grant) ([]string, error) {
 	keys := slices.Clone(grant.Keys())
 	if lowest, isPermit := grant.Slot(); isPermit {
-		slots := []int{lowest}
-		if weighted, ok := grant.(interface{ Slots() []int }); ok {
-			slots = append(slots, weighted.Slots()...)
+		permit, ok := grant.(interface{ Slots() []int })
+		if !ok || !slices.Contains(permit.Slots(), lowest) {
+			return nil, fmt.Errorf("fencing: cannot fence the permit: its slot %d may be only the first of several; "+
+				"pass the ticket itself, or give %T the ticket's Slots() []int", lowest, grant)
 		}
 		keys = nil
 		for _, key := range grant.Keys() {
-			for _, slot := range slots {
+			for _, slot := range permit.Slots() {
 				keys = append(keys, fmt.Sprint(key, " ", slot)) // Tokens rise per slot, and no key contains a space.
 			}
 		}
 	}
 	slices.Sort(keys)
-	return slices.Compact(keys) // One statement cannot update a row twice.
+	return slices.Compact(keys), nil // One statement cannot update a row twice.
 }

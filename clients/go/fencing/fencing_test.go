@@ -73,15 +73,15 @@ type weighted struct {
 func (w weighted) Slots() []int { return w.slots }
 
 func TestEachSlotHasAMarkInTheOrderOfText(t *testing.T) {
-	keys := markKeys(weighted{permit{7}, []int{2, 9, 10}})
-	if want := []string{"key 10", "key 2", "key 9"}; !slices.Equal(keys, want) {
-		t.Errorf("got %q, want %q", keys, want)
+	keys, err := markKeys(weighted{permit{7}, []int{2, 9, 10}})
+	if want := []string{"key 10", "key 2", "key 9"}; err != nil || !slices.Equal(keys, want) {
+		t.Errorf("got %q and %v, want %q", keys, err, want)
 	}
 }
 
-func TestAPermitThatListsNoSlotsHasTheMarkOfItsOneSlot(t *testing.T) {
-	for _, g := range []Grant{permit{7}, weighted{permit{7}, nil}} {
-		if keys := markKeys(g); !slices.Equal(keys, []string{"key 2"}) {
+func TestAPermitThatMayLackSlotsIsRefused(t *testing.T) {
+	for _, g := range []Grant{permit{7}, weighted{permit{7}, nil}, weighted{permit{7}, []int{9, 10}}} {
+		if keys, err := markKeys(g); err == nil {
 			t.Errorf("%T: got %q", g, keys)
 		}
 	}

@@ -31,7 +31,7 @@ test("each slot of a ticket has its mark, also after a trip through JSON", () =>
   const copy = { ...JSON.parse(JSON.stringify(ticket)), token: ticket.token };
   assert.deepEqual(markKeys(copy), ["gpu 10", "gpu 2", "gpu 5"]);
   assert.deepEqual([fakeTicket("gpu", { slot: 3 }).slots, fakeTicket("gpu").slots], [[3], []]);
-  for (const slots of [[], [5, 10], "2,5,10", [2, -1], [2, "5"]])
+  for (const slots of [undefined, [], [5, 10], "2,5,10", [2, -1], [2, "5"]])
     assert.throws(() => markKeys({ ...copy, slots }), { field: "slots" });
 });
 

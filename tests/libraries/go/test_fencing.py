@@ -90,7 +90,7 @@ def check_the_largest_weight(go, read_marks):
     go("describe", keys=["pool"], token="7", slot=0, slots=list(range(10_000)))
     assert [go("begin"), go("commit")] == ["ok", "ok"]
     assert read_marks() == {f"pool {slot}": 7 for slot in range(10_000)}
-    go("describe", keys=["pool"], token="9", slot=9999)
+    go("describe", keys=["pool"], token="9", slot=9999, slots=[9999])
     assert [go("begin"), go("commit")] == ["ok", "ok"]
     go("describe", keys=["pool"], token="8", slot=0, slots=list(range(10_000)))
     assert go("begin") == "stale pool 9999 9"

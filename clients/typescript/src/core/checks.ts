@@ -75,7 +75,7 @@ export function checkSlots({ slot, slots }: { slot?: unknown; slots?: unknown })
   if (!Array.isArray(listed) || !listed.every((each) => Number.isInteger(each) && each >= 0))
     throw invalid("slots", slots ?? slot, "integers of 0 or more, such as ticket.slots");
   if (slot !== undefined && slot !== null && !listed.includes(slot))
-    throw invalid("slots", slots, `all slots of the grant, including its slot ${slot}`);
+    throw invalid("slots", slots, `a copy of ticket.slots, which includes its slot ${slot}`);
   return [...new Set(listed)].sort((one, other) => one - other);
 }
 

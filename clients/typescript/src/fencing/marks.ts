@@ -44,7 +44,7 @@ export interface Fenced {
   readonly keys: readonly string[];
   readonly token: bigint;
   readonly slot?: number | undefined;
-  /** Each slot has its own mark, so a copy of a weighted ticket must carry them. Without them, only `slot` is fenced. */
+  /** Required for a permit, because each of its slots has its own mark. */
   readonly slots?: readonly number[] | undefined;
   readonly shared?: boolean | undefined;
   /** The default idle limit. Default: 30,000. */
@@ -265,7 +265,8 @@ async function lockMark(read: Read, table: string, key: string, columns: string)
 
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
 export function markKeys(ticket: Fenced): string[] {
-  const slots = checkSlots(ticket);
+  // A lone `slot` may be only the first of several.
+  const slots = checkSlots({ slot: ticket.slot, slots: ticket.slots ?? [] });
   return checkKeys(ticket.keys)
     .flatMap((key) => (slots.length > 0 ? slots.map((slot) => `${key} ${slot}`) : key))
     .sort((one, other) => Buffer.compare(Buffer.from(one), Buffer.from(other)));
