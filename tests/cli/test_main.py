@@ -40,9 +40,9 @@ pytestmark = pytest.mark.usefixtures("isolated")
             "--weight must be a whole number from 1 to 8",
             "",
         ),
-        (["run", "k", "k", "k", "--limit=8", "--", "x"], "k is given 3 times", "--weight 3"),
-        (["run", "k", "--key=k", "--limit=8", "--", "x"], "k is given 2 times", "--weight 2"),
-        (["acquire", "k", "k", "--limit=8"], "unexpected extra argument", "--weight 2"),
+        (["run", "k", "k", "k", "--limit=8", "--", "x"], "k is given 3 times", "--weight N"),
+        (["run", "k", "--key=k", "--limit=8", "--", "x"], "k is given 2 times", "--weight N"),
+        (["acquire", "k", "k", "--limit=8"], "unexpected extra argument", "--weight N"),
         (["acquire", "k", "--slots-file=slot"], "--slots-file needs --limit", ""),
         (["acquire", "k", "--limit=2", "--slots-file=slot", "--", "x"], "with a command", "TICKETING_SLOTS"),
         (

@@ -12,7 +12,7 @@ from ticketing.client.calls.inspection import _describe
     ("shared", "limit", "waiting", "cause"),
     [
         (True, None, 1, "a writer is waiting, and later readers queue behind it"),
-        (False, 2, 1, "a permit is free, but an earlier request waits for fewer holders"),
+        (False, 2, 1, "a permit is free, but an earlier request needs more or has a lower limit"),
         (True, None, 0, ""),
         (False, 1, 1, ""),
         (False, None, 1, ""),
@@ -29,7 +29,7 @@ def test_cause(describe, shared, limit, waiting, cause):
         (8, 1, 1, "8 of 8 permits are in use"),
         (6, 3, 1, "6 of 8 permits are in use"),
         (1, 8, 0, "1 of 8 permits is in use"),
-        (6, 2, 1, "2 permits are free, but an earlier request waits for fewer holders"),
+        (6, 2, 1, "2 permits are free, but an earlier request needs more or has a lower limit"),
     ],
 )
 def test_cause_with_weights(in_use, weight, waiting, cause):

@@ -78,12 +78,12 @@ def finish(process):
     return process.returncode, out, err
 
 
-def test_a_pipeline_learns_which_environment_it_got(standalone, start):
+def test_each_pipeline_deploys_to_its_own_environment_or_not_at_all(start, work):
     (script,) = blocks("Share several environments")
-    (output,) = examples("scripts.md", "Share several environments", "text")
-    assert finish(start(script)) == (0, output, "")
-    Ticketing(standalone.config).ok("acquire", "environments", "--limit", "3")
-    assert finish(start(script)) == (0, output.replace("test-0", "test-1"), "")
+    write_program(work / "deploy.sh", '#!/bin/sh\necho "$1"\n')
+    for slot in range(3):
+        assert finish(start(script, JOB_ID=str(slot))) == (0, f"test-{slot}\n", "")
+    assert finish(start(changed(script, "--wait 1h", "--wait 0")))[:2] == (3, "")
 
 
 async def test_two_pipelines_take_turns_through_a_leader_kill(make_cluster, work):

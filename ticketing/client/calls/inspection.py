@@ -177,7 +177,7 @@ def describe_queue(state: KeyState, weight: int = 1) -> str:
     limit, in_use = min(holder.limit or 1 for holder in state.holders), state.in_use or state.holder_count
     if state.waiting and in_use + weight <= limit:
         free = "a permit is" if limit - in_use == 1 else f"{limit - in_use} permits are"
-        return f"{free} free, but an earlier request waits for fewer holders"
+        return f"{free} free, but an earlier request needs more or has a lower limit"
     if weight > 1 or in_use > state.holder_count:
         return f"{in_use} of {limit} permits {'is' if in_use == 1 else 'are'} in use"
     return ""

@@ -174,7 +174,7 @@ async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
 
 
 def _permit_table(permits: Sequence[Lock]) -> Lines:
-    weighted = any((permit.weight or 1) > 1 for permit in permits)
+    weighted = _any_weight(permits)
     yield from used_columns(
         ("SLOT", "WEIGHT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
         [
@@ -230,6 +230,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
             yield (f"extensions: {lock.renewal}")
     yield (f"waiters: {detail.waiting}")
     if detail.waiters:
+        weighted = _any_weight(detail.waiters)
         yield from table(
             (
                 "#",
@@ -251,7 +252,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
                     UNKNOWN_TIMEOUT if waiter.renews else seconds(waiter.wait_left_ms),
                     cell(waiter.lease_s, "{} s"),
                     ", ".join(map(display_key, waiter.keys)),
-                    _kind(waiter),
+                    _kind(waiter, weighted=weighted),
                     printable(waiter.note or ""),
                 )
                 for position, waiter in enumerate(detail.waiters, start=1)
@@ -261,7 +262,14 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
         yield Note(TRUNCATED)
 
 
-def _kind(waiter: Waiter) -> str:
+def _any_weight(rows: Sequence[Lock | Waiter]) -> bool:
+    return any((row.weight or 1) > 1 for row in rows)
+
+
+def _kind(waiter: Waiter, *, weighted: bool) -> str:
+    """Beside a weight, a limit would read like another weight."""
+    if weighted and waiter.weight:
+        return f"weight {waiter.weight}"
     return "reader" if waiter.shared else waiter.permits_name if waiter.limit else ""
 
 
@@ -297,7 +305,7 @@ def _page(key: str, detail: LockDetail, *, lists_waiters: bool) -> Page:
 
 
 def _permit_block(permits: Sequence[Lock]) -> Table:
-    weighted = any((permit.weight or 1) > 1 for permit in permits)
+    weighted = _any_weight(permits)
     return Table(
         (
             Column("SLOT", right=True, cut_to=8),
@@ -326,6 +334,7 @@ def _permit_block(permits: Sequence[Lock]) -> Table:
 
 
 def _queue_block(waiters: Sequence[Waiter]) -> Table:
+    weighted = _any_weight(waiters)
     return Table(
         (
             Column("#", right=True),
@@ -336,7 +345,7 @@ def _queue_block(waiters: Sequence[Waiter]) -> Table:
             Column("LEASE", WIDE, right=True),
             Column("KEY SET", 2, cut_to=12),
             # A weight explains why a request waits beside free permits.
-            Column("TYPE", 0 if any((waiter.weight or 1) > 1 for waiter in waiters) else 3),
+            Column("TYPE", 0 if weighted else 3),
             Column("NOTE", 1, cut_to=NOTE_WIDTH, wraps=True),
         ),
         [
@@ -348,7 +357,7 @@ def _queue_block(waiters: Sequence[Waiter]) -> Table:
                 UNKNOWN_TIMEOUT if waiter.renews else duration(waiter.wait_left_ms),
                 lease_of(waiter.lease_s),
                 ", ".join(map(display_key, waiter.keys)),
-                _kind(waiter),
+                _kind(waiter, weighted=weighted),
                 printable(waiter.note or ""),
             )
             for position, waiter in enumerate(waiters, start=1)
