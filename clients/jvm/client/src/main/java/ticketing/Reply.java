@@ -133,13 +133,13 @@ record Reply(
       }
       String[] counts = fields[2].split(" ", 2);
       return new KeyState(
-              fields[0],
-              Long.parseUnsignedLong(fields[1]),
-              Integer.parseUnsignedInt(counts[0]),
-              Integer.parseUnsignedInt(fields[3]),
-              fields[4].isEmpty() ? null : fields[4],
-              List.copyOf(holders))
-          .withInUse(Integer.parseUnsignedInt(counts[counts.length - 1]));
+          fields[0],
+          Long.parseUnsignedLong(fields[1]),
+          Integer.parseUnsignedInt(counts[0]),
+          Integer.parseUnsignedInt(fields[3]),
+          fields[4].isEmpty() ? null : fields[4],
+          List.copyOf(holders),
+          Integer.parseUnsignedInt(counts[counts.length - 1]));
     } catch (NumberFormatException e) {
       throw new ProtocolException("a key's state has an invalid number");
     }
@@ -171,15 +171,15 @@ record Reply(
       throw new ProtocolException("a key's state has an invalid mask of slots");
     }
     return new KeyState.Holder(
-            Long.parseUnsignedLong(fields[0]),
-            Duration.ofMillis(Long.parseUnsignedLong(fields[1])),
-            Duration.ofMillis(Long.parseUnsignedLong(fields[2])),
-            Duration.ofSeconds(Integer.parseUnsignedInt(fields[3])),
-            limit == Wire.SHARED,
-            permit ? OptionalInt.of(Integer.parseUnsignedInt(place[0])) : OptionalInt.empty(),
-            fields[6],
-            fields[7],
-            fields[8].isEmpty() ? List.of() : List.of(fields[8].split(" ")))
-        .withWeight(place.length > 1 ? Integer.parseUnsignedInt(place[1]) : 1);
+        Long.parseUnsignedLong(fields[0]),
+        Duration.ofMillis(Long.parseUnsignedLong(fields[1])),
+        Duration.ofMillis(Long.parseUnsignedLong(fields[2])),
+        Duration.ofSeconds(Integer.parseUnsignedInt(fields[3])),
+        limit == Wire.SHARED,
+        permit ? OptionalInt.of(Integer.parseUnsignedInt(place[0])) : OptionalInt.empty(),
+        fields[6],
+        fields[7],
+        fields[8].isEmpty() ? List.of() : List.of(fields[8].split(" ")),
+        place.length > 1 ? Integer.parseUnsignedInt(place[1]) : 1);
   }
 }
