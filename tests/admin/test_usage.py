@@ -2,6 +2,7 @@
 
 import math
 import tracemalloc
+from itertools import dropwhile
 from random import Random
 
 import pytest
@@ -62,7 +63,11 @@ def test_figures_count_the_permits_of_each_millisecond(seed):
     assert (found.grants, found.gave_up, found.limit) == (len(begun), 5, 3)
     assert found.wait == spread_of(use.waited_ms for use in begun)
     assert found.hold == spread_of(use.last_ms - use.granted_ms for use in begun)
-    assert (found.full_share, found.mean_in_use) == (in_use.count(3) / 1_800, sum(in_use) / 1_800)
+    listed = [use for use in uses if use.last_ms >= 600 and use.granted_ms <= 2_400]
+    weighted = dropwhile(lambda use: use.weight == 1, listed)
+    waits = {at for use in weighted for at in range(use.granted_ms - use.waited_ms, use.granted_ms)}
+    full = sum(permits == 3 or at in waits for at, permits in enumerate(in_use, 600))
+    assert (found.full_share, found.mean_in_use) == (full / 1_800, sum(in_use) / 1_800)
     assert timeline.mean_in_use == pytest.approx(
         [sum(in_use[at : at + 30]) / 30 for at in range(0, 1_800, 30)]
     )
@@ -77,6 +82,15 @@ def test_replay_gives_the_waits_of_a_queue_with_that_limit(limit):
     key_figures(served(calls, 3), window, replay=replay)
     real = key_figures(served(calls, limit), window)
     assert replay.estimate() == (limit, 150, real.wait, real.full_share)
+
+
+@pytest.mark.parametrize(("weight", "full_share"), [(6, 0.4), (1, 0)])
+def test_a_key_with_weights_is_full_while_a_call_waits_beside_free_permits(weight, full_share):
+    uses = [Use(1, "k", None, 0, 50, True, 0, 8, False, weight)]
+    uses.append(Use(2, "k", None, 50, 60, True, 40, 8, False, weight))
+    replay = Replay(Window(0, 100), 8)
+    found = key_figures(uses, Window(0, 100), replay=replay)
+    assert (found.full_share, replay.estimate().full_share) == (full_share, full_share)
 
 
 def test_replay_refuses_readers():

@@ -54,7 +54,10 @@ class Figures(NamedTuple):
     limit: int | None
     """The latest limit."""
     full_share: float | None
-    """The share of time in which no permit was free. It leaves out the time in which the limit is unknown."""
+    """The share of time in which no permit was free, or a call waited for a key with weights.
+
+    It leaves out the time in which the limit is unknown.
+    """
 
 
 class Distribution:
@@ -124,6 +127,10 @@ class Timeline:
         return last, self.window.from_ms + (last + 1) * self.step_ms
 
 
+type _Held = tuple[int, int, int, int, int | None]
+"""A grant's wait, start, end, weight and limit."""
+
+
 class Occupancy:
     """Follows the number of permits in use on one key. It takes the grants in the order of their fencing tokens."""
 
@@ -134,30 +141,32 @@ class Occupancy:
         """A heap of the end and the weight of each grant that is held at `_now_ms`."""
         self._in_use = self._full_ms = self._unknown_ms = 0
         self._is_new = True
+        self._has_weights = False
+        """A heavy call can wait beside free permits. So from the first one on, a wait also makes the key full."""
         self.limit: int | None = None
 
-    def add(self, grants: Sequence[tuple[int, int, int, int | None]]) -> None:
-        """Add the start, end, weight and limit of more grants.
-
-        One that seems to begin before its predecessor, by another clock, begins with it.
-        """
+    def add(self, grants: Sequence[_Held]) -> None:
+        """Add grants. One that seems to begin before its predecessor, by another clock, begins with it."""
         if self._is_new and grants:
-            self._is_new, self.limit = False, grants[0][3]
+            self._is_new, self.limit = False, grants[0][-1]
         self._follow(grants)
 
     def full_share(self) -> float | None:
         """Finish, and return `Figures.full_share`."""
-        self._follow([(self._window.to_ms, self._window.to_ms, 0, self.limit)])
+        self._follow([(0, self._window.to_ms, self._window.to_ms, 0, self.limit)])
         known_ms = self._window.length_ms - self._unknown_ms
         return self._full_ms / known_ms if known_ms > 0 and not self._is_new else None
 
-    def _follow(self, grants: Iterable[tuple[int, int, int, int | None]]) -> None:
+    def _follow(self, grants: Iterable[_Held]) -> None:
         """This loop runs twice for each grant, so it keeps its state in local variables and seldom calls."""
         ends, timeline, last_ms = self._ends, self._timeline, self._window.to_ms
-        now_ms, in_use, limit = self._now_ms, self._in_use, self.limit
+        now_ms, in_use, limit, has_weights = self._now_ms, self._in_use, self.limit, self._has_weights
         full_ms = unknown_ms = used_ms = column = 0
         edge_ms = -math.inf  # `used_ms` belongs to the timeline's column that ends then.
-        for start_ms, end_ms, weight, next_limit in grants:
+        for waited_ms, start_ms, end_ms, weight, next_limit in grants:
+            has_weights = has_weights or weight > 1
+            # Calls are served in order, so until this grant begins, a call waits exactly while this one does.
+            arrived_ms = start_ms - waited_ms if has_weights else last_ms
             if start_ms > last_ms:
                 start_ms = last_ms
             has_begun = False
@@ -171,6 +180,8 @@ class Occupancy:
                         unknown_ms += to_ms - now_ms
                     elif in_use >= limit:
                         full_ms += to_ms - now_ms
+                    elif to_ms > arrived_ms:
+                        full_ms += to_ms - max(now_ms, arrived_ms)
                     if to_ms <= edge_ms:
                         used_ms += in_use * (to_ms - now_ms)
                     elif timeline:
@@ -182,7 +193,7 @@ class Occupancy:
             heappush(ends, (end_ms, weight))
         if timeline:
             timeline.mean_in_use[column] += used_ms / timeline.step_ms
-        self._now_ms, self._in_use, self.limit = now_ms, in_use, limit
+        self._now_ms, self._in_use, self.limit, self._has_weights = now_ms, in_use, limit, has_weights
         self._full_ms, self._unknown_ms = self._full_ms + full_ms, self._unknown_ms + unknown_ms
 
 
@@ -237,7 +248,7 @@ class Replay:
             end_ms = start_ms + use.last_ms - use.granted_ms
             heappush(self._ends, (end_ms, use.weight))
             self._start_ms, self._free = start_ms, self._free - use.weight
-            served.append((start_ms, end_ms, use.weight, self._limit))
+            served.append((start_ms - arrived_ms, start_ms, end_ms, use.weight, self._limit))
             if counts:
                 waits.append(start_ms - arrived_ms)
         self._occupancy.add(served)
@@ -283,7 +294,9 @@ def figures_of(
                 start_ms, end_ms = max(start_ms, from_ms), min(end_ms, to_ms)
             used_ms += use.weight * (end_ms - start_ms)
         if whole_key or timeline:
-            occupancy.add([(use.granted_ms, use.last_ms, use.weight, use.limit) for use in uses])
+            occupancy.add(
+                [(use.waited_ms or 0, use.granted_ms, use.last_ms, use.weight, use.limit) for use in uses]
+            )
         if timeline:
             timeline.add_calls(known, given_up)
         if replay:

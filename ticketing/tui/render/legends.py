@@ -51,7 +51,7 @@ KEY: Legend = {
         "wait": "The longest wait of the calls granted then",
         "in use": "The mean number of permits held; a lock has one",
         "gave up": "Calls that timed out or were cancelled",
-        "full": "The share of time with no free permit",
+        "full": "Time with no free permit, or with a wait on a weighted key",
     },
     "Permits and readers": {"SLOT": "The numbers of the permits, or of the reader", **_GRANT},
 }

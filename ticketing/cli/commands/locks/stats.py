@@ -114,7 +114,8 @@ def stats(
     """Show past waits and holds, and if a key needs more permits.
 
     Each row has the grants, the calls that gave up, and the median, 95th percentile and longest wait and hold. FULL
-    is the share of time in which no permit was free. With KEY, a terminal also shows the waits and the use over time.
+    is the share of time in which no permit was free, or a call waited for a key with weights. With KEY, a terminal
+    also shows the waits and the use over time.
 
     Without --since, the period is the whole history. If the history lacks a part of the period, the exit code is 9,
     or 7 if a node that does not respond may have that part.
