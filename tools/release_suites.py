@@ -31,7 +31,7 @@ _CODE = f"{_ALL} :!benchmarks :!examples"
 _NODE = f"{_CODE} :!clients :!ticketing/fencing :!tests/fencing :!tests/libraries"
 _LAB = (
     "ticketing :!ticketing/fencing *_ticketing/* pyproject.toml setup.py Makefile .ci Dockerfile .dockerignore"
-    " constraints.txt tests/conftest.py tests/support tests/deploy tests/processes/workload tests/sim"
+    " MANIFEST.in constraints.txt tests/conftest.py tests/support tests/deploy tests/processes/workload tests/sim"
     " tests/locks tests/node tests/raft :!*.md"
 )
 _SPIN = "tests/sim/spin tests/support Makefile"
@@ -47,7 +47,9 @@ _HOST_PAGES = (
     " docs/operations/quorum-loss.md docs/operations/replace-a-node.md docs/operations/restart-and-upgrade.md"
     " docs/operations/runbooks.md docs/operations/troubleshooting.md"
 )
-_KUBERNETES_PAGES = "docs/operations/kubernetes.md docs/reference/kubernetes.md"
+_KUBERNETES_PAGES = (
+    "docs/operations/kubernetes.md docs/reference/kubernetes.md docs/operations/credentials.md"
+)
 
 _TOOLCHAINS = "root micromamba cc cargo npm go mvn"
 _EXHAUSTIVE = ".ci/install-packages && make test-exhaustive TESTS="
@@ -57,8 +59,8 @@ _WORKERS = "tests/deploy/lab/kubernetes/test_workers.py"
 
 
 def _lab(name: str, minutes: int, make: str, pages: str = "") -> Suite:
-    """The lab installs the package as set-up.md says."""
-    pages = f"docs/operations/set-up.md {pages}"
+    """The lab installs the package as set-up.md says, and its operator can close a leak."""
+    pages = f"docs/operations/set-up.md docs/operations/close-a-leak.md {pages}"
     return Suite(name, minutes, _LAB, f"make {make}", "root micromamba", pages)
 
 
