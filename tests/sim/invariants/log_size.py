@@ -9,13 +9,18 @@ from ticketing.raft.log import ENTRY_OVERHEAD
 from ticketing.raft.types import EntryKind
 
 
-def check_uncommitted(name: str, raft: Raft) -> None:
-    """Check the limit on uncommitted bytes. A term's first entry and configuration entries are exempt."""
+def check_uncommitted(name: str, raft: Raft, shared: int = 0) -> None:
+    """Check the limit on uncommitted bytes. A term's first entry and configuration entries are exempt.
+
+    So are the entries up to `shared`. A leader has committed them, but they came in a tail, which does not say so.
+    """
     replica = raft._replica
-    found, limit = replica.uncommitted_bytes(), replica.settings.uncommitted_bytes_max
+    committed = max(replica.commit_index, min(shared, replica.log.last_index))
+    found = replica.log.bytes_between(committed, replica.log.last_index)
+    limit = replica.settings.uncommitted_bytes_max
     if found <= limit:
         return
-    for entry in replica.log.entries(replica.commit_index + 1, replica.log.last_index):
+    for entry in replica.log.entries(committed + 1, replica.log.last_index):
         if entry.kind != EntryKind.COMMANDS:
             found -= len(entry.data) + ENTRY_OVERHEAD
     if found > limit:

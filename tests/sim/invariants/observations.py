@@ -37,6 +37,7 @@ class Observation:
         "role",
         "sender",
         "serving",
+        "shared",
         "skipped",
         "standing",
         "state",
@@ -56,6 +57,8 @@ class Observation:
         self.last_index = 0
         self.base = 0
         """The log's base index."""
+        self.shared = 0
+        """The last committed index that it has received in a tail. The sender's log bounds those entries."""
         self.applied = 0
         self.term = self.commit = 0
         self.role = Role.FOLLOWER

@@ -120,6 +120,9 @@ def test_uncommitted_bytes_are_bounded() -> None:
     replica.append_own(EntryKind.COMMANDS, bytes(300), 0, None)
     with pytest.raises(Violation, match="bounded log"):
         check_uncommitted("node-1", raft)
+    with pytest.raises(Violation, match="bounded log"):
+        check_uncommitted("node-1", raft, shared=raft.commit_index + 1)
+    check_uncommitted("node-1", raft, shared=raft.last_index - 1)
 
 
 def test_very_late_timestamp_is_detected() -> None:
