@@ -23,6 +23,7 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.issuing import make_ca, make_node_certificate
 from ticketing.config.load import load_node
 from ticketing.config.models import CLIENT, NamedToken
+from ticketing.config.revision import read_revision
 from ticketing.console.errors import CommandFailed
 from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
@@ -540,8 +541,11 @@ def test_a_cluster_that_never_formed_takes_another_size_and_keeps_its_credential
     with pytest.raises(CommandFailed, match="locks-node-2 may still serve"):
         namespace.start_pod(nodes=1, monitoring=True)
     del namespace.objects["locks-node-2"]
+    revision = read_revision(namespace.secret("nodes")["node-1.toml"].decode())[0]
     namespace.run_once()
     assert "node-2.toml" not in namespace.secret("nodes")
+    # After a failure between the writes of the two Secrets, a lower one would look like an old backup.
+    assert read_revision(namespace.secret("nodes")["node-1.toml"].decode())[0] > revision
     namespace.status = WAITING
     namespace.run_once()
     assert (credentials(), namespace.skips, "locks-node-1" in namespace.objects) == (before, 0, False)

@@ -1,6 +1,7 @@
 """Operator commands with TICKETING_KUBECTL, against a script in place of kubectl."""
 
 import json
+import shutil
 import sys
 
 import pytest
@@ -11,8 +12,11 @@ from ticketing.admin import port_forward
 from ticketing.admin.client import AdminAccess, fetch_status
 from ticketing.admin.errors import AdminError
 from ticketing.cli.main import main
+from ticketing.config.credentials.revisions import credentials_of
+from ticketing.config.credentials.standing import View
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
+from ticketing.config.load import load_node
 from ticketing.deploy.kubernetes import kubectl as publisher
 from ticketing.inputs.platforms import Pod
 from ticketing.operate.credentials import survey
@@ -117,6 +121,30 @@ def test_manifests_are_written_again_only_after_a_check_or_with_a_warning(tmp_pa
     code, errors = deploy("third")
     assert (code, survey.OUTDATED in errors) == (9, True)
     assert "third" not in (directory / "deploy/kubernetes/ticketing.yaml").read_text()
+
+
+def test_edits_by_hand_outdate_only_the_other_copies(tmp_path, monkeypatch):
+    def deploy(directory):
+        return main(["deploy", "kubernetes", "--image", "any", "--force", "--config", str(directory)])
+
+    def apply():
+        node = load_node(directory / "node-1/node.toml")
+        views = [
+            View(f"node-{n}", node.settings.node.token_revision, credentials_of(node)) for n in (1, 2, 3)
+        ]
+        monkeypatch.setattr(survey, "_ask_nodes", lambda found, _replies: found.views.extend(views))
+
+    directory = init(tmp_path, pod_hosts())
+    assert deploy(directory) == 0
+    old = shutil.copytree(directory, tmp_path / "old")
+    monkeypatch.setenv(port_forward.KUBECTL, "kubectl")
+    for edit in ("first", "second"):
+        apply()
+        for file in directory.glob("node-*/node.toml"):
+            set_values(file, {"secrets.client_tokens": [f"the-{edit}-token-0123456789abcdef"]})
+        assert deploy(directory) == 0
+    apply()
+    assert deploy(old) == 9
 
 
 @pytest.mark.slow

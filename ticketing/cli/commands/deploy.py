@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 from collections.abc import Sequence
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ticketing.advice import Command, cmd
+from ticketing.advice import Command, Prose, cmd, prose_of
 from ticketing.advice.programs import KUBECTL, kubectl, wait_for_rollout
 from ticketing.cli.context import Context
 from ticketing.cli.options import AdminContext, example, new_app
@@ -25,6 +26,7 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
 from ticketing.inputs.platforms import in_pod, pod_at
+from ticketing.inputs.problems import ConfigError
 from ticketing.operate.lookup import HERE, Found, Need, admin_access, announce, locate_nodes
 from ticketing.paths import exists, is_file
 
@@ -177,11 +179,11 @@ def kubernetes(
     from ticketing.deploy.kubernetes.manifests import first_pod, kubernetes_files, volume_size
 
     cluster, out = _read(context, directory, out, "kubernetes")
-    files = kubernetes_files(cluster, image, volume_size(storage, out))
+    namespace, size = first_pod(cluster).namespace, volume_size(storage, out)
     _check_image(cluster, image)
     is_first = not exists(out / "ticketing.yaml")
-    _check_credentials(cluster, is_first=is_first)
-    namespace = first_pod(cluster).namespace
+    cluster = _with_checked_credentials(cluster, is_first=is_first)
+    files = kubernetes_files(cluster, image, size)
     wait = wait_for_rollout(_near(out / "rollout.sh"), namespace, len(cluster.nodes))
     result = _write(cluster, files, out, [kubectl("", "apply", "-f", _near(out)), wait], force)
     # Not among the next steps, which a script may run blindly.
@@ -276,19 +278,38 @@ def _check_image(cluster: DeployedCluster, image: str) -> None:
         )
 
 
-def _check_credentials(cluster: DeployedCluster, *, is_first: bool) -> None:
-    """Applying the manifests replaces the nodes' credentials, and kubectl checks nothing."""
+def _with_checked_credentials(cluster: DeployedCluster, *, is_first: bool) -> DeployedCluster:
+    """Applying the manifests replaces the nodes' credentials, and kubectl checks nothing.
+
+    The files record which credentials went out. The next check could otherwise not tell this directory's own edit
+    from another copy's.
+    """
+    from ticketing.config.credentials.revisions import record_first_digest, record_revision
     from ticketing.config.directory.cluster import ClusterDirectory
+    from ticketing.deploy.cluster import read_cluster
     from ticketing.operate.credentials.survey import Survey, take_survey
 
-    survey = take_survey(ClusterDirectory(cluster.path)) if os.environ.get(KUBECTL) else Survey()
+    directory = ClusterDirectory(cluster.path)
+    survey = take_survey(directory) if os.environ.get(KUBECTL) else Survey()
     if survey.outdated:
         raise survey.refusal(f"; without {KUBECTL} it checks nothing, and can bring revoked credentials back")
+    # A copy that cannot be written still gives the right manifests.
+    with contextlib.suppress(ConfigError), directory.lock(despite_conflict=True):
+        if survey.sees_majority:
+            record_revision(directory)
+        else:
+            record_first_digest(directory)
     if not (is_first or survey.views):
+        step: Prose = f"repeat this command with {KUBECTL}=kubectl while the nodes run"
+        if survey.errors:
+            step = "repeat this command when the nodes answer: " + prose_of(
+                next(iter(survey.errors.values()))
+            )
         warn(
             "no node has confirmed that this directory is current, and applying an outdated secrets.yaml brings"
-            f" revoked credentials back; to check, repeat this command with {KUBECTL}=kubectl while the nodes run"
+            " revoked credentials back; to check, " + step
         )
+    return read_cluster(cluster.path)
 
 
 def _write(

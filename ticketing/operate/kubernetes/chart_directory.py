@@ -15,7 +15,7 @@ import msgspec
 from ticketing.certificates import NodeCertificate
 from ticketing.config.credentials.certificate_files import load_certificates, renew_certificates, signing_ca
 from ticketing.config.credentials.named_files import find_named
-from ticketing.config.credentials.revisions import record_revision
+from ticketing.config.credentials.revisions import record_revision, revision_of
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.journal import Changes, lock_directory
@@ -112,6 +112,8 @@ def recreate(release: Release, root: Path, obsolete_pods: list[str]) -> None:
             named.store(cluster, token)
         update_state(cluster, obsolete_pods=obsolete_pods)
         _write_values(release, cluster)
+        # The nodes' Secret is written second. Until then, a lower revision would look like an old backup.
+        record_revision(cluster, above=revision_of(ClusterDirectory(old).all_nodes()))
 
 
 def _create(release: Release, root: Path, credentials: Mapping[str, str]) -> None:
