@@ -175,8 +175,12 @@ def disconnect(connection):
 
 
 def test_the_guide_has_the_reference_statement_and_the_tested_dependencies():
-    statement = sample("docs/reference/fencing-sql.md", "pg_advisory_xact_lock").partition("'5s'")[0]
-    assert statement.replace(":key", "$1").replace(":token", "$2") in sample(GUIDE, "const FENCE")
+    reference = sample("docs/reference/fencing-sql.md", "pg_advisory_xact_lock")
+    statement = (
+        reference[: reference.index("RETURNING token, ")].replace(":key", "$1").replace(":token", "$2")
+    )
+    # The idle limit differs, because the guide takes it from the lease.
+    assert f"{statement}RETURNING token, set_config('idle_in_transaction_" in sample(GUIDE, "const FENCE")
     tested = tomllib.loads(MANIFEST.read_text())["dependencies"]
     for name, options in tomllib.loads(*runbook.examples(GUIDE, SECTION, "toml")).items():
         assert options.items() <= tested[name].items()
