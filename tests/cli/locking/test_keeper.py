@@ -74,7 +74,7 @@ def test_locks_permits_and_read_locks_outlast_their_lease_until_the_release(tick
     grants = [json.loads(ticketing.ok("acquire", name, *KEEP, *modes[name], "--json")) for name in modes]
     assert [set(grant) - {"key", "token", "domain", "lease_seconds"} for grant in grants] == [
         set(),
-        {"slot"},
+        {"slot", "slots", "weight"},
         set(),
     ]
     time.sleep(1.5 * LEASE_S)
