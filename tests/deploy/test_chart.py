@@ -181,7 +181,7 @@ def test_schema_allows_every_setting_that_the_chart_does_not_manage():
         for key in table.type.__struct_fields__
     }
     managed = {"node.place", "node.state", "node.insecure", "cluster.nodes", "cluster.generation"}
-    assert allowed == known - managed
+    assert allowed == known - managed - {"cluster.cluster_version"}  # Only `finish-upgrade` may raise it.
 
 
 def test_chart_agrees_with_deploy_kubernetes(tmp_path):

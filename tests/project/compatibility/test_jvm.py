@@ -38,8 +38,14 @@ def test_the_released_jvm_interface_stays(module):
     released = {line for line in RELEASED if re.match(rf"{re.escape(package)}\.[A-Z]", line)}
     current = surface(classes)
     assert released
-    assert sorted(released - current - read_differences().removed) == []
-    assert sorted(filter(breaks, current - released)) == []
+    removed = read_differences().removed
+    assert sorted(released - current - removed) == []
+    # A deliberate break names the old signature, and so also explains the one that replaces it.
+    replaced = {line.partition("(")[0] for line in removed}
+    assert (
+        sorted(line for line in current - released if breaks(line) and line.partition("(")[0] not in replaced)
+        == []
+    )
 
 
 def test_the_jvm_check_knows_which_additions_break_a_program():

@@ -69,11 +69,11 @@ def test_the_install_is_compiled_and_refuses_another_versions_sources(user):
     original = source.read_text()
     source.write_text('"""Another version, which has no check of its own."""')
     try:
-        output = user.type("python -c 'from ticketing import TicketBroker' || echo exit $?")
+        output = user.type("python -c 'from ticketing import TicketBroker' 2>&1 | tail -n 1")
     finally:
         source.write_text(original)
+    assert output.startswith("ImportError: cannot load")
     assert "built from other sources" in output
-    assert "exit 1" in output
 
 
 def test_help_and_usage_errors(user):
