@@ -114,7 +114,7 @@ def disk(request, monkeypatch):
     """On a tight disk, the conversion also deletes rows from the old file."""
     if request.param == "tight":
         set_free(monkeypatch, TIGHT)
-        monkeypatch.setattr(store_module, "SIZE_MIN", 100_000)
+        monkeypatch.setattr(store_module, "SIZE_MIN", 116_384)  # Empty tables take a page each.
     return request.param
 
 
@@ -201,7 +201,7 @@ def test_many_events_take_few_statements(old_version, store, tmp_path, monkeypat
     store.close()
     with closing(sqlite3.connect(store.path)) as db:
         assert [json.loads(each) for (each,) in db.execute("SELECT event FROM events ORDER BY id")] == events
-    assert len(steps) < 130
+    assert sum("CREATE" not in step for step in steps) < 112
 
 
 @pytest.mark.usefixtures("one_span_a_write", "disk")
