@@ -36,7 +36,9 @@ async def test_commands_refuse_old_nodes_and_change_nothing_but_can_stop_them(ma
     files = {file: file.read_bytes() for file in cluster.folder.rglob("*.toml")}
     for line in CHANGES:
         done = await command(cluster, line)
-        assert (done.status, f"node-3 runs 0.2.0, {REFUSAL}" in done.error) == (1, True), (line, done)
+        assert (done.status, f"runs 0.2.0, {REFUSAL}" in done.error) == (1, True), (line, done)
+        # A query stops waiting once the leader and a majority have answered.
+        assert done.error.count("runs 0.2.0") >= (2 if line == "locks list" else 3), (line, done)
     assert {file: file.read_bytes() for file in cluster.folder.rglob("*.toml")} == files
     assert (await command(cluster, "node stop --all --yes")).status == 0
     assert [await node.ended() for node in cluster.nodes] == [0, 0, 0]
