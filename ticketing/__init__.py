@@ -43,7 +43,7 @@ if TYPE_CHECKING:
         key_of,
     )
 
-__version__ = "1.10.0"
+__version__ = "2.0.0"
 
 __all__ = [
     "AccessDenied",

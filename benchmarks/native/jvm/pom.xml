@@ -4,7 +4,7 @@
   <parent>
     <groupId>ticketing</groupId>
     <artifactId>ticketing-parent</artifactId>
-    <version>1.10.0</version>
+    <version>2.0.0</version>
     <relativePath>../../../clients/jvm</relativePath>
   </parent>
   <artifactId>ticketing-benchmark</artifactId>

@@ -9,7 +9,7 @@
   <parent>
     <groupId>ticketing</groupId>
     <artifactId>ticketing-parent</artifactId>
-    <version>1.10.0</version>
+    <version>2.0.0</version>
   </parent>
   <artifactId>ticketing-shedlock-default</artifactId>
   <description>The ShedLock version for applications that choose none</description>

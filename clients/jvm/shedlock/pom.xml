@@ -4,7 +4,7 @@
   <parent>
     <groupId>ticketing</groupId>
     <artifactId>ticketing-parent</artifactId>
-    <version>1.10.0</version>
+    <version>2.0.0</version>
   </parent>
   <artifactId>ticketing-shedlock</artifactId>
   <description>A ShedLock LockProvider on ticketing</description>

@@ -11,7 +11,7 @@
     <dependency>
       <groupId>ticketing</groupId>
       <artifactId>ticketing-client</artifactId>
-      <version>1.10.0</version>
+      <version>2.0.0</version>
     </dependency>
   </dependencies>
 </project>

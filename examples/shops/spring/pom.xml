@@ -16,7 +16,7 @@
     <dependency>
       <groupId>ticketing</groupId>
       <artifactId>ticketing-spring</artifactId>
-      <version>1.10.0</version>
+      <version>2.0.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
