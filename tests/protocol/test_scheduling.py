@@ -38,8 +38,9 @@ def test_golden_request(case):
     assert frames.encode_w(*head, *rest, options) == bytes.fromhex(case["hex"])
     (request,), _ = decode(RequestDecoder, bytes.fromhex(case["hex"]))
     assert request[:4] == (frames.W, *head)
-    assert frames.split_w(request[4]) == rest
-    assert frames.options_of(request[4]) == options
+    *found, text = frames.split_w(request[4])
+    assert tuple(found) == rest
+    assert (None if text is None else frames.parse_options(text)) == options
     assert frames.reply_key(frames.W, request[4]) == rest[0][0]
 
 
@@ -121,7 +122,7 @@ def test_unknown_options_leave_the_session_open(text):
     (request,), problem = decode(RequestDecoder, HEADER + b"a\r" + text + b"\n")
     assert (problem, frames.reply_key(frames.W, request[4])) == (None, b"a")
     with pytest.raises(ValueError, match="unsupported option"):
-        frames.options_of(request[4])
+        frames.parse_options(frames.split_w(request[4])[4])
 
 
 @pytest.mark.parametrize("text", [b"", b"a ", b"a  b", b"a \xff", b"\ro", b"k" * 129, b"k " * 16 + b"k"])

@@ -198,7 +198,7 @@ class ServerSession(asyncio.Protocol):
                 continue
             if opcode == frames.READS_QUEUE_FULL:
                 continue
-            options = frames.split_w(key) if opcode == frames.W else None
+            options = frames.split_w(key)[:4] if opcode == frames.W else None
             if options and ident == 0:
                 self.clock_samples.append(options[3])
                 continue

@@ -8,7 +8,6 @@ a second frame. A number that overflows its field raises `struct.error`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -137,6 +136,9 @@ class Options(NamedTuple):
 
 
 NO_OPTIONS = Options()
+_known_options: Final[dict[bytes, Options]] = {}
+"""Most requests state only their wait, and a program uses few different ones."""
+_KNOWN_OPTIONS_MAX: Final = 512
 
 
 def encode_acquire(wait: int, lease: int, owner: int, key: bytes) -> bytes:
@@ -183,26 +185,27 @@ def encode_w(
     return _pack_acquire(W, wait, lease, owner) + W_OPTIONS.pack(limit, first_us, now_us) + text + b"\n"
 
 
-def split_w(tail: bytes) -> tuple[list[bytes], int, int, int]:
-    """Return (keys, limit, first_us, now_us) from the last field of a decoded `W`."""
+def split_w(tail: bytes) -> tuple[list[bytes], int, int, int, bytes | None]:
+    """Return (keys, limit, first_us, now_us, options) from the last field of a decoded `W`.
+
+    `options` is the text for `parse_options`, or None if the frame has none.
+    """
     limit, first_us, now_us = _unpack_w_options(tail)
-    text = tail[_W_KEYS_AT:].partition(b"\r")[0]
+    text, mark, options = tail[_W_KEYS_AT:].partition(b"\r")
     keys = text.split(b" ") if SPACE in text else [text]
-    return keys, limit, first_us, now_us
+    return keys, limit, first_us, now_us, options if len(mark) else None
 
 
-def options_of(tail: bytes) -> Options | None:
-    """Return the options from the last field of a decoded `W`, or None if it has none.
+def parse_options(text: bytes) -> Options:
+    """Return the options of a `W`.
 
     Raises:
         ValueError: An option is unknown or out of range. The server replies `U`.
 
     """
-    start = tail.find(b"\r", _W_KEYS_AT)
-    return None if start < 0 else _cached_options(tail[start + 1 :])
-
-
-def _parse_options(text: bytes) -> Options:
+    known = _known_options.get(text)
+    if known is not None:
+        return known
     other_limits, wait_ms, weight = False, 0, 1
     holds: list[int] = []
     words, _, note_bytes = (b" " + text).partition(b" n")
@@ -221,11 +224,10 @@ def _parse_options(text: bytes) -> Options:
             weight = number  # The lock manager replies `B` if it is out of range.
         else:
             raise ValueError(f"unsupported option {word[:24]!r}")
-    return Options(other_limits, tuple(holds), note, wait_ms, weight)
-
-
-_cached_options: Final = lru_cache(maxsize=512)(_parse_options)
-"""Most requests state only their wait, and a program uses few different ones."""
+    if len(_known_options) >= _KNOWN_OPTIONS_MAX:
+        _known_options.clear()
+    options = _known_options[text] = Options(other_limits, tuple(holds), note, wait_ms, weight)
+    return options
 
 
 def reply_key(op: int, key: bytes) -> bytes:

@@ -191,9 +191,9 @@ class LockManager:
         waiter = Waiter(session, op, _WAITS_MS[wait] if wait <= WAIT_MAX else 0, lease, owner, read_ns)
         age_ns, valid = 0, True
         if op == frames.W:
-            keys, limit, first_us, now_us = frames.split_w(key)
+            keys, limit, first_us, now_us, words = frames.split_w(key)
             try:
-                options = frames.options_of(key)
+                options = None if words is None else frames.parse_options(words)
             except ValueError:
                 self._replies.unsupported(waiter, keys[0])
                 return
@@ -326,7 +326,7 @@ class LockManager:
         if self._inspections.watched:
             self._wake_watches(commands, outcomes)
         touched: dict[ActiveKey, None] = {}
-        ends = self._ends
+        followed, groups_ending, expiring = self._ends.followed, self._ends.names, self.expiry.in_flight
         for position, command in enumerate(commands):
             outcome = outcomes[position]
             if type(command) is not ChangeOwner:
@@ -342,12 +342,12 @@ class LockManager:
                     continue
                 command = command.change if isinstance(command, Revoke) else command
             key = command.key
-            state = ends.followed.pop(key) if key in ends.followed else self.keys.states[key]
+            state = followed.pop(key) if key in followed else self.keys.states[key]
             if self._commands.applied(state, command, outcome):
                 touched[state] = None
-            if key in ends.names:
-                self._touch(ends.group_applied(key), touched)
-            if key in self.expiry.in_flight:
+            if key in groups_ending:
+                self._touch(self._ends.group_applied(key), touched)
+            if key in expiring:
                 self.expiry.applied(key)
         if touched:
             self._settle_touched(touched, now_ns)
