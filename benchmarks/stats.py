@@ -24,7 +24,9 @@ from tests.support.cluster import COMMAND, Cluster, environment
 from ticketing.config.edit import set_values
 from ticketing.locks.table.record import Ended, WeightedRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.recorder import Batch, Columns
+from ticketing.node.admin.draft import Draft, draft_of
+from ticketing.node.admin.recorder import Batch
+from ticketing.server.history import blocks
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.files import FILE, FOLDER
@@ -47,7 +49,8 @@ class Filler:
         self._spans, self._draw = grants // SPAN_TOKENS, Random(1)
         self._keys = [b"stock/event-2026/item-%07d" % number for number in range(keys)]
         first = next(batches(SPANS_PER_S * SPAN_TOKENS))
-        self._template = next(columns for columns in first.columns() if len(columns[0]) == SPAN_TOKENS)
+        whole = next(draft for draft in first.take_drafts() if len(draft.keys) == SPAN_TOKENS)
+        self._template = blocks.unpack(blocks.inflate(blocks.pack(whole, compressed=False).parts))
         self._start_ms = time.time_ns() // MS - 1_000 * (self._spans // SPANS_PER_S + 60)
         self._pool_ends: defaultdict[int, list[Ended]] = defaultdict(list)
         self._share = KEY_GRANTS / grants
@@ -66,7 +69,7 @@ class Filler:
                     database.blocks.add(groups)
             database.mark_stop()
 
-    def _span(self, span: int, batch: Batch) -> Columns:
+    def _span(self, span: int, batch: Batch) -> Draft:
         """Return a span's quick grants, and add those of the pool to the batch."""
         tokens, keys, labels, leases, starts, ends, outcomes, next_tokens, details, _, limits = self._template
         draw, offset = self._draw, FIRST_TOKEN + span * SPAN_TOKENS - min(tokens)
@@ -86,7 +89,7 @@ class Filler:
             self._add_permit(tokens[at], starts[at], batch)
             for column in lists:
                 del column[at]
-        return [*lists]
+        return draft_of([*lists])
 
     def _add_permit(self, token: int, start_ms: int, batch: Batch) -> None:
         draw = self._draw

@@ -10,6 +10,7 @@ import pytest
 
 from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, VirtualCluster
+from tests.support.history_entries import entries_of
 from ticketing.admin.client import Reply
 from ticketing.admin.history import merged_history
 from ticketing.locks.commands import ChangeOwner
@@ -277,12 +278,15 @@ def test_each_batch_has_the_whole_queue_although_each_grant_needs_two_entries(cl
         ends, held = len(held), dict(zip(keys, node.state.table.apply(changes, 0), strict=True))
         cluster.world.run(SECOND)
         (batch,) = node.history.take()
-        assert (len(batch.ends), len(set(batch.running)), batch.dropped_from_ms) == (ends, 2_400, None)
+        ended = sum(entry.outcome != recorder.HELD for entry in entries_of(batch))
+        assert (ended, len(set(batch.running)), batch.dropped_from_ms) == (ends, 2_400, None)
 
 
 @pytest.mark.parametrize("note", ["", "x" * 256, "x" * 252 + "🎫"], ids=["short", "long", "wide"])
 @pytest.mark.parametrize("keys", [1, 16])
-def test_full_queue_takes_at_most_its_bytes(cluster, monkeypatch, keys, note):
+@pytest.mark.parametrize("drafts", [0, 64], ids=["records", "drafts"])
+def test_full_queue_takes_at_most_its_bytes(cluster, monkeypatch, keys, note, drafts):
+    monkeypatch.setattr(recorder, "EARLY_DRAFTS_MAX", drafts)
     monkeypatch.setattr(recorder, "QUEUE_BYTES", 200_000)
     node = cluster.followers[0].up
     node.history.take()
@@ -300,7 +304,9 @@ def test_full_queue_takes_at_most_its_bytes(cluster, monkeypatch, keys, note):
     finally:
         tracemalloc.stop()
     (batch,) = node.history.take()
-    assert (0.6 < used / recorder.QUEUE_BYTES < 1.1, batch.dropped_from_ms is None) == (True, False), used
+    assert (used / recorder.QUEUE_BYTES < 1.1, batch.dropped_from_ms is None) == (True, False), used
+    # The estimate is that of the records, which take more than their rows in a draft.
+    assert drafts or used / recorder.QUEUE_BYTES > 0.6
 
 
 def test_full_queue_drops_all_but_revocations_and_records_the_gap(cluster, monkeypatch):
@@ -359,11 +365,6 @@ def test_totals_stay_bounded_and_keep_the_busiest_key():
     assert {key for key, _ in totals.totals().most_common(7)} == {b"%d" % (3 * number) for number in range(7)}
 
 
-def entries_of(batches):
-    groups = (group for batch in batches for group in batch.columns())
-    return [recorder.Entry(*each) for group in groups for each in zip(*group, strict=True)]
-
-
 def want_permit(client, wait):
     client.send(frames.encode_w(wait, 60, next(OWNERS), [b"staging"], 1, 1, 1, None))
 
@@ -379,7 +380,7 @@ def test_every_node_records_waits_and_limits_and_the_leader_who_gave_up(cluster)
     cluster.world.run(SECOND)
     for machine in cluster.machines:
         batches = machine.up.history.take()
-        rows = {row.token: row for entry in entries_of(batches) for row in recorder.rows_of(entry)}
+        rows = {row.token: row for entry in entries_of(*batches) for row in recorder.rows_of(entry)}
         assert [(row.limit, round(row.waited_ms, -2)) for _, row in sorted(rows.items())] == [
             (1, 0),
             (1, 3_000),
@@ -427,4 +428,5 @@ def test_calls_that_gave_up_take_no_room_from_the_grants_and_leave_no_gap(cluste
     cluster.world.run(2 * SECOND)
     cycle(cluster, client, b"seat")
     (batch,) = cluster.leader.up.history.take()
-    assert (len(batch.gave_up), len(batch.ends), batch.dropped_from_ms) == (10, 1, None)
+    ended = sum(entry.outcome != recorder.HELD for entry in entries_of(batch))
+    assert (len(batch.gave_up), ended, batch.dropped_from_ms) == (10, 1, None)

@@ -2,12 +2,17 @@
 
 import sqlite3
 from contextlib import closing, suppress
+from itertools import batched, islice
+from operator import attrgetter
 
 import pytest
 
+from tests.server.history import random_history
 from tests.server.history.grants import at, batch_of, found, grant, release, write
 from tests.server.history.random_history import exported
+from tests.support.history_entries import entries_of
 from tests.support.sampling import sample
+from ticketing.node.admin import recorder
 from ticketing.node.admin.recorder import HELD, RELEASED
 from ticketing.raft.types import MIB
 from ticketing.server.history import block_table
@@ -32,6 +37,24 @@ def test_span_whose_grants_have_ended_keeps_no_running_entry(store):
     assert [row.outcome for row in found(store, key=grants[-1].key, kinds=("granted",)).rows] == [HELD]
     store.write([batch_of(3, 4, map(release, grants[-1:]))], at(4))
     assert [(block.outcome, block.compressed) for block in stored_blocks(store)] == [(RELEASED, True)] * 2
+
+
+@pytest.mark.parametrize("drafts_max", [1, 64])
+def test_ends_give_the_same_entries_on_the_event_loop_and_on_the_thread(monkeypatch, drafts_max):
+    monkeypatch.setattr(recorder, "EARLY_DRAFTS_MAX", drafts_max)
+    for _, batch in islice(random_history.batches(3, busy=900), 8):
+        for end in batch.ends[::7]:
+            end.wall_ms = 0
+        expected, ends, batch.ends = (
+            sorted(entries_of(batch), key=attrgetter("token", "outcome")),
+            batch.ends,
+            [],
+        )
+        for some in batched(ends, 50, strict=False):
+            batch.add(list(some))
+        assert len(batch._drafts) <= drafts_max
+        assert len(ends) < 2 or len(batch.ends) < len(ends)
+        assert sorted(entries_of(batch), key=attrgetter("token", "outcome")) == expected
 
 
 def test_quiet_span_keeps_few_blocks_and_checksum_rows(store):

@@ -27,7 +27,6 @@ from ticketing.server.settings import HistorySettings
 def short_rounds(monkeypatch):
     for name, value in {"ROUND_ENDS": 1_000, "SAMPLE_STEP": 1, "RUN_MIN": 2, "RUN_FULL": 60}.items():
         monkeypatch.setattr(key_index, name, value)
-    monkeypatch.setattr(key_index, "COMPRESSED_MIN", 30)
 
 
 def paged(store, search):

@@ -8,6 +8,7 @@ import pytest
 
 from tests.server.history import random_history
 from tests.server.history.grants import FIRST_TOKEN, at, batch_of, found, grant, release, write
+from tests.support.history_entries import entries_of
 from ticketing.locks.token_names import holder_label
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import rows_of
@@ -153,7 +154,7 @@ def test_scan_gives_the_rows_of_a_plain_list_although_the_clock_steps(seed, monk
                 end.wall_ms += draw.choice([0, 0, -3_000, 3_000])
             for _ in range(draw.choice([1, 1, 2])):  # A node that catches up may write a batch again.
                 database.write(batch)
-            entries += (blocks.Entry(*each) for group in batch.columns() for each in zip(*group, strict=True))
+            entries += entries_of(batch)
         latest = blocks.latest(entries)
         for search in random_history.searches(seed, 30):
             selection = database.selection(search)

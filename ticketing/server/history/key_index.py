@@ -7,25 +7,22 @@ blocks `from_block` to `to_block`. The blocks keep every grant, so losing a run 
 from __future__ import annotations
 
 import sqlite3
-import struct
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Buffer, Sequence
 from dataclasses import dataclass, field
 from heapq import nlargest
-from itertools import compress, count, repeat
-from operator import call, itemgetter, sub
+from itertools import accumulate, count
 from random import Random
 from typing import Any, NamedTuple
 
 import msgspec
 
-from ticketing.locks.token_names import SEPARATOR
+from ticketing.node.admin.draft import Draft
 from ticketing.node.admin.history import TIME_LIMIT_MS
-from ticketing.node.admin.recorder import Columns, weight_of
 from ticketing.server.history import blocks
-from ticketing.server.history.blocks import Summary
 from ticketing.server.history.connection import Connection
 from ticketing.server.history.damage import is_damage
+from ticketing.server.history.open_runs import Kinds, OpenRun, add_ends
 
 ROUND_ENDS = 1 << 18
 """After this many ends, the index stores every open run and chooses its keys again. This bounds its memory."""
@@ -38,8 +35,6 @@ RUN_MIN = 8
 """A key with fewer ends in a round is not busy any more."""
 RUN_FULL = 4_096
 """A run of this size is stored soon, because a page reads whole runs."""
-COMPRESSED_MIN = 512
-"""A smaller run stays uncompressed, because each call of zlib waits for the event loop."""
 
 # Version 1.10 does not know the table. The trigger makes it delete the runs with their grants all the same.
 SCHEMA = """
@@ -54,9 +49,7 @@ CREATE TRIGGER IF NOT EXISTS key_runs_expire AFTER UPDATE OF since_ms ON progres
 END;
 """
 
-_FIELDS = 5
-_END = struct.Struct(f"={_FIELDS}q")
-"""A row of `Ends`. The fixed width lets slices do the work of a loop."""
+_decode_run = msgspec.msgpack.Decoder(tuple[dict[int, list[Any]], list[list[list[int]]]]).decode
 
 
 class Kind(NamedTuple):
@@ -97,18 +90,6 @@ class Run(NamedTuple):
 
 
 @dataclass
-class _OpenRun:
-    from_block: int
-    ends: bytearray = field(default_factory=bytearray)
-    stored: int = 0
-    """The key's ends in the earlier runs of this round."""
-
-    @property
-    def size(self) -> int:
-        return len(self.ends) // _END.size
-
-
-@dataclass
 class _Round:
     ends: int = 0
     checked_ends: int = 0
@@ -121,8 +102,7 @@ class _Round:
     sampled_twice: set[bytes] = field(default_factory=set)
     busy: list[bytes] = field(default_factory=list)
     """The keys that await their first run."""
-    kinds: dict[tuple[Any, ...], int] = field(default_factory=lambda: defaultdict(count().__next__))
-    """Numbers the fields of each `Kind`."""
+    kinds: Kinds = field(default_factory=dict)
 
 
 class KeyIndex:
@@ -131,22 +111,20 @@ class KeyIndex:
     def __init__(self, db: Connection) -> None:
         self._db = db
         self._round = _Round()
-        self._open: dict[bytes, _OpenRun] = {}
-        self._appenders: dict[bytes, Callable[[bytes], None]] = {}
-        """The `extend` of each open run's ends."""
+        self._open: dict[bytes, OpenRun] = {}
         self._draw = Random(0)  # noqa: S311 - it only keeps the samples out of step with a regular load
 
     # --- writing
 
-    def add(self, block: Summary, columns: Columns) -> None:
+    def add(self, draft: Draft) -> None:
         """Take in a new block of ends. Call `advance` once it is in the file."""
-        now, (keys, positions) = self._round, _single_keys(columns)
+        now, keys = self._round, draft.single_keys()
         now.ends += len(keys)
-        now.first_ms, now.last_ms = min(now.first_ms, block.first_ms), max(now.last_ms, block.last_ms)
-        now.last_token = max(now.last_token, block.last_token)
-        now.granted_ms = min(now.granted_ms, block.granted_ms)
+        now.first_ms, now.last_ms = min(now.first_ms, draft.first_ms), max(now.last_ms, draft.last_ms)
+        now.last_token = max(now.last_token, draft.last_token)
+        now.granted_ms = min(now.granted_ms, draft.granted_ms)
         if self._open:
-            self._append(keys, positions, columns)
+            add_ends(self._open, draft, now.kinds)
         sample = set(keys[self._draw.randrange(SAMPLE_STEP) :: SAMPLE_STEP]).difference(self._open)
         now.busy += sorted(sample & now.sampled_twice)
         now.sampled_twice |= sample & now.sampled_once
@@ -163,76 +141,47 @@ class KeyIndex:
             self._store([key for key, run in self._open.items() if run.size >= RUN_FULL], last_block)
         # The busiest keys reach their third sample first, so they get the room.
         for key in list(dict.fromkeys(now.busy))[: KEYS_MAX - len(self._open)]:
-            self._begin(key, last_block)
+            self._open[key] = OpenRun(last_block + 1)
         now.busy.clear()
-
-    def _append(self, keys: Sequence[bytes], positions: Sequence[int] | None, columns: Columns) -> None:
-        """Each step handles a whole column, so that the index adds little to a write."""
-        appenders: list[Any] = list(map(self._appenders.get, keys))
-        if not all(appenders):
-            positions = list(compress(positions or count(), appenders))
-            appenders = list(filter(None, appenders))
-        if not appenders:
-            return
-        tokens, _, labels, _, starts, ends, outcomes, _, details, waits, limits = columns
-        if positions:
-            pick = itemgetter(*positions, 0)  # With one position, it would not return a tuple.
-            picked = (pick(each)[:-1] for each in (tokens, labels, starts, ends, details, waits, limits))
-            tokens, labels, starts, ends, details, waits, limits = picked
-        kinds = self._kinds(outcomes[0], labels, details, limits)
-        packed = map(
-            _END.pack, tokens, starts, map(sub, ends, starts, strict=True), waits, kinds, strict=True
-        )
-        deque(map(call, appenders, packed, strict=True), maxlen=0)
-
-    def _kinds(
-        self, outcome: int, labels: Sequence[str], details: Sequence[Any], limits: Sequence[int]
-    ) -> Iterable[int]:
-        numbers, name = self._round.kinds, labels[0].partition(SEPARATOR)[2]
-        if not any(details) and _have_token_name(labels, name):
-            return repeat(numbers[outcome, name], len(labels))
-        names = [label.partition(SEPARATOR)[2] for label in labels]
-        if not any(details):
-            return map({name: numbers[outcome, name] for name in set(names)}.__getitem__, names)
-        return [
-            numbers[outcome, name, limit, bool(each and each[1]), weight_of(each)]
-            for name, limit, each in zip(names, limits, details, strict=True)
-        ]
 
     def end_round(self, last_block: int) -> None:
         """Store the open runs, within a transaction, and keep the busiest keys."""
         sizes = {key: size for key, run in self._open.items() if (size := run.stored + run.size) >= RUN_MIN}
         self._store(list(sizes), last_block)
-        self._round, self._open, self._appenders = _Round(), {}, {}
-        for key in nlargest(KEPT_MAX, sizes, sizes.__getitem__):
-            self._begin(key, last_block)
-
-    def _begin(self, key: bytes, last_block: int) -> None:
-        run = self._open[key] = _OpenRun(last_block + 1)
-        self._appenders[key] = run.ends.extend
+        self._round = _Round()
+        self._open = {key: OpenRun(last_block + 1) for key in nlargest(KEPT_MAX, sizes, sizes.__getitem__)}
 
     def _store(self, keys: list[bytes], last_block: int) -> None:
         if keys and self._is_whole():
             kinds = list(self._round.kinds)
             rows = [
-                (None, key, *self._summary(run, last_block)[1:], _pack(run.ends, kinds))
+                (
+                    None,
+                    key,
+                    *self._summary(run, last_block)[1:],
+                    blocks.seal(run.encoded(kinds), compressed=False),
+                )
                 for key in keys
                 if (run := self._open[key]).from_block <= last_block
             ]
             self._db.insert("key_runs", rows)
-        for run in map(self._open.__getitem__, keys):
-            run.from_block, run.stored = last_block + 1, run.stored + run.size
-            run.ends.clear()
+        for key in keys:
+            run = self._open[key]
+            self._open[key] = OpenRun(last_block + 1, run.stored + run.size)
 
     def _is_whole(self) -> bool:
         """Return whether the file still has every end of this round. A run must not bring back a deleted grant."""
         return self._round.first_ms >= (self._db.value("SELECT since_ms FROM progress") or 0)
 
-    def _summary(self, run: _OpenRun, last_block: int) -> Run:
+    def _summary(self, run: OpenRun, last_block: int) -> Run:
         now = self._round
-        with memoryview(run.ends) as view, view.cast("q") as values:
-            first_token = min(values[::_FIELDS], default=now.last_token)
-        bounds = (first_token, now.last_token, now.granted_ms, now.first_ms, now.last_ms)
+        bounds = (
+            min(run.first_token, now.last_token),
+            now.last_token,
+            now.granted_ms,
+            now.first_ms,
+            now.last_ms,
+        )
         return Run(0, run.from_block, last_block, run.size, *bounds)
 
     def trim(self, oldest_ms: int) -> None:
@@ -263,51 +212,22 @@ class KeyIndex:
             return None
         found = Ends([], [], [], [], [], defaultdict(count().__next__))
         for text in blocks.inflate(parts):
-            _extend(found, *_unpack(text))
+            _extend(found, text)
         if len(ids) < len(runs):
-            _extend(found, self._open[key].ends, dict(enumerate(self._round.kinds)))
+            _extend(found, self._open[key].encoded(list(self._round.kinds)))
         return found
 
 
-def _single_keys(columns: Columns) -> tuple[Sequence[bytes], Sequence[int] | None]:
-    """Return a block's keys. If it has key sets, also return the position of each key's grant."""
-    _, keys, _, _, _, _, _, _, details, _, _ = columns
-    if not any(details) or not any(b" " in each for each in compress(keys, details)):
-        return keys, None
-    return b" ".join(keys).split(b" "), [
-        at for at, each in enumerate(keys) for _ in range(each.count(b" ") + 1)
-    ]
-
-
-def _have_token_name(labels: Sequence[str], name: str) -> bool:
-    if name:
-        return all(map(str.endswith, labels, repeat(SEPARATOR + name), strict=False))
-    return SEPARATOR not in "".join(labels)
-
-
-def _pack(ends: bytearray, kinds: Sequence[tuple[Any, ...]]) -> bytes:
-    """Put the Nth bytes of all ends side by side. Most such planes repeat one byte, which then stands for them."""
-    size = len(ends) // _END.size
-    planes = (ends[offset :: _END.size] for offset in range(_END.size))
-    short = [plane[:1] if plane == plane[:1] * size else plane for plane in planes]
-    has_one_kind = all(len(plane) == 1 for plane in short[-_END.size // _FIELDS :])
-    with memoryview(ends) as view, view.cast("q") as values:
-        numbers = values[_FIELDS - 1 : _FIELDS if has_one_kind else None : _FIELDS].tolist()
-    used = {number: kinds[number] for number in set(numbers)}
-    return blocks.seal(msgspec.msgpack.encode([size, used, short]), compressed=size >= COMPRESSED_MIN)
-
-
-def _unpack(text: memoryview) -> tuple[bytearray, dict[int, Sequence[Any]]]:
-    size, kinds, planes = msgspec.msgpack.decode(text)
-    ends = bytearray(size * _END.size)
-    for offset, plane in enumerate(planes):
-        ends[offset :: _END.size] = plane if len(plane) == size else plane * size
-    return ends, kinds
-
-
-def _extend(ends: Ends, packed: bytearray, kinds: dict[int, Sequence[Any]]) -> None:
+def _extend(ends: Ends, encoded: Buffer) -> None:
+    """Add the ends of an `OpenRun.encoded`."""
+    kinds, frames = _decode_run(encoded)
+    columns: list[list[int]] = [[], [], ends.held_ms, ends.waited_ms, []]
+    for frame in frames:
+        size = len(frame[0])
+        for column, values in zip(columns, frame, strict=True):
+            column += values if len(values) == size else values * size
+    token_steps, start_steps, _, _, numbers = columns
     renumbered = {number: ends.kinds[Kind(*fields)] for number, fields in kinds.items()}
-    with memoryview(packed) as view, view.cast("q") as values:
-        for at, column in enumerate((ends.tokens, ends.granted_ms, ends.held_ms, ends.waited_ms)):
-            column.extend(values[at::_FIELDS].tolist())
-        ends.kind.extend(map(renumbered.__getitem__, values[_FIELDS - 1 :: _FIELDS].tolist()))
+    ends.tokens.extend(accumulate(token_steps))
+    ends.granted_ms.extend(accumulate(start_steps))
+    ends.kind.extend(map(renumbered.__getitem__, numbers))

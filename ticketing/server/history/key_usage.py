@@ -13,10 +13,10 @@ from typing import NamedTuple
 from ticketing.node.admin.recorder import HELD, Entry
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.reports.models import Ends, Use
-from ticketing.server.history import blocks
 from ticketing.server.history.block_table import HAS_KEY, ORIGIN, READ_BYTES, SIFT_BYTES, BlockTable
 from ticketing.server.history.blocks import SPAN_TOKENS, Summary
 from ticketing.server.history.key_index import Run
+from ticketing.server.history.key_sums import key_sum
 from ticketing.server.history.selection import Selection
 
 PAGE_BLOCKS = 512
@@ -117,7 +117,7 @@ def _uncovered(
     table: BlockTable, selection: Selection, covered: str, after: int, last: int, size: int
 ) -> tuple[list[Entry], int]:
     """Return the key's entries from the other blocks, and the fencing token up to which they are complete."""
-    bucket, key_sum = blocks.key_sum(selection.search.key)
+    bucket, checksum = key_sum(selection.search.key)
     wanted = f"CASE WHEN {covered} THEN 0 ELSE {HAS_KEY} END"
     listed = table.summaries(
         f"""blocks INDEXED BY by_span WHERE span BETWEEN :first AND :last AND last_token > :after
@@ -126,7 +126,7 @@ def _uncovered(
         last=last // SPAN_TOKENS,
         after=after,
         bucket=bucket,
-        sum=key_sum,
+        sum=checksum,
     )
     if len(listed) == PAGE_BLOCKS:
         last = min(last, _end_of(listed[-1].span))
@@ -136,7 +136,7 @@ def _uncovered(
             AND +outcome IN ({", ".join(map(str, selection.outcomes))}) AND {wanted} ORDER BY span""",  # noqa: S608
         spans=json.dumps(list({block.span for block in listed})),
         bucket=bucket,
-        sum=key_sum,
+        sum=checksum,
     )
     entries: list[Entry] = []
     unread: list[Summary] = []
