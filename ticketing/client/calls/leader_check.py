@@ -1,7 +1,17 @@
 """Tell a held key from an outage, when the server's response does not.
 
 A leader confirms its leadership before it answers an inspection, so one that has lost its majority stays silent.
-See design/specification.md#outages.
+That inspection is the leader check. See design/specification.md#outages.
+
+| Case | Waits for | The leader answers | It does not |
+| --- | --- | --- | --- |
+| A try-acquire has no response | The response, until the call's limit | Its response | `UNANSWERED` |
+| A wait is over, and the leader serves nobody | Nothing | | `SILENT` |
+| A `Lock`'s wait is over, and the leader serves others | The response or a check | `NOT_GRANTED` | `SILENT` |
+| The same for `acquire`, which promises `Indeterminate` | The response or a check | `SILENT` | `SILENT` |
+| A try-acquire got `B` | A check | `BUSY` | `BUSY_WITHOUT_QUORUM` |
+
+If the request's own response arrives meanwhile, that is the outcome.
 """
 
 from __future__ import annotations
@@ -31,21 +41,14 @@ async def end_wait(dispatcher: Dispatcher, request: Acquire, *, serving: bool) -
     """Return the outcome of a sent request whose wait is over. Cancel the request if it is still open."""
     if request.state != SENT:
         return request.outcome
-    assert request.session is not None
-    outcome = SILENT
     if not request.wait_end_ns:
-        request.future, outcome = dispatcher.loop.create_future(), UNANSWERED
-        while request.state == SENT and (now := dispatcher.clock()) < request.limit(now):
-            await _wait(dispatcher, request.limit_ns, request.future)
-    elif serving:
-        # The session has already allowed for the leader's own timeout, but this leader may be behind.
-        request.future, check = dispatcher.loop.create_future(), request.session.check_leader(request)
-        while await _is_behind(dispatcher, request, request.session, request.future, check):
-            if (now := dispatcher.clock()) >= request.limit(now):
-                break
-        # `acquire` promises `Indeterminate` if the leader owed it a response.
-        if _passed(check) and request.claim:
-            outcome = NOT_GRANTED
+        await _wait_for_response(dispatcher, request)
+        outcome = UNANSWERED
+    elif not serving:
+        outcome = SILENT
+    else:
+        passed = await _check_overdue(dispatcher, request)
+        outcome = NOT_GRANTED if passed and request.claim else SILENT
     if request.state == SENT:
         dispatcher.abandon(request)
         request.settle(outcome, ABANDONED)
@@ -61,6 +64,22 @@ async def check_busy(dispatcher: Dispatcher, request: Acquire) -> None:
         passed = await _is_behind(dispatcher, request, session, check) or _passed(check)
     if not (passed or dispatcher.closing):
         request.outcome = BUSY_WITHOUT_QUORUM
+
+
+async def _wait_for_response(dispatcher: Dispatcher, request: Acquire) -> None:
+    request.future = dispatcher.loop.create_future()
+    while request.state == SENT and (now := dispatcher.clock()) < request.limit(now):
+        await _wait(dispatcher, request.limit_ns, request.future)
+
+
+async def _check_overdue(dispatcher: Dispatcher, request: Acquire) -> bool:
+    """Wait for the response or a check, for as long as the leader is only behind. Return whether the check passed."""
+    assert request.session is not None
+    request.future, check = dispatcher.loop.create_future(), request.session.check_leader(request)
+    while await _is_behind(dispatcher, request, request.session, request.future, check):
+        if (now := dispatcher.clock()) >= request.limit(now):
+            break
+    return _passed(check)
 
 
 def _passed(check: asyncio.Future[Response]) -> bool:
