@@ -12,7 +12,7 @@ from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from ticketing.admin.errors import AdminError
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.deploy.kubernetes import CHART_VALUES
-from ticketing.operate.credentials import reload
+from ticketing.operate.credentials import reload, rollout
 from ticketing.operate.remote import ssh
 
 pytestmark = pytest.mark.slow
@@ -126,6 +126,16 @@ def test_files_only_edits_and_claims_no_effect(make_hosts, command):
     assert keeping(hosts, before) == list(NODES)
     hosts.copy_by_hand()
     assert keeping(hosts, before) == []
+
+
+def test_only_a_removal_asks_the_nodes_to_disconnect(hosts, monkeypatch):
+    """The nodes audit that request, even if it closes nothing."""
+    monkeypatch.setattr(rollout, "call_node", call := mock.Mock(wraps=rollout.call_node))
+    hosts.run(ADD)
+    hosts.run("token update --name leaked --prefix a/")
+    assert not call.called
+    hosts.run(REVOKE)
+    assert [each.args[2] for each in call.call_args_list] == ["/v1/disconnect"] * len(NODES)
 
 
 def test_removal_from_one_nodes_files_fails_while_another_accepts_the_token(hosts):
