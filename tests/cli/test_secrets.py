@@ -32,7 +32,7 @@ def staged(tmp_path):
 def test_git_stages_secrets_only_on_purpose(run_cli, tmp_path, staged):
     (tmp_path / "k8s").mkdir()
     (tmp_path / "k8s/.gitignore").write_text("*.bak")
-    deploy = "deploy kubernetes --dir c --image i:1"
+    deploy = "deploy kubernetes --dir c --image i:1 --files-only"
     for line in (
         f"init --dir c --host {','.join(pod_hosts())}",
         deploy,

@@ -40,6 +40,6 @@ def _invoke(directory, target, *options):
 
 def manifests(directory):
     """Run `deploy kubernetes`. Secrets are keyed by name, and the other objects by kind."""
-    out = deploy(directory, "kubernetes", "--image", "ticketing:test", "--force")
+    out = deploy(directory, "kubernetes", "--image", "ticketing:test", "--force", "--files-only")
     objects = [item for path in out.glob("*.yaml") for item in yaml.safe_load_all(path.read_text())]
     return {item["metadata"]["name"] if item["kind"] == "Secret" else item["kind"]: item for item in objects}

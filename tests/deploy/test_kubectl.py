@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from tests.deploy.generate import init, manifests, pod_hosts
+from tests.support.fake_admin import node_status
 from ticketing.admin import port_forward
 from ticketing.admin.client import AdminAccess, fetch_status
 from ticketing.admin.errors import AdminError
@@ -22,6 +23,7 @@ from ticketing.inputs.platforms import Pod
 from ticketing.operate.credentials import survey
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.diagnostics import checks
+from ticketing.reports.models import NodeStatus, parse
 
 HOST = "node-2.locks.shop.svc"
 
@@ -77,7 +79,6 @@ def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, cal
 
     assert not publish()
     installed = manifests(directory)["ticketing-nodes"]
-    calls.unlink()
     assert not publish()
 
     (tmp_path / "live.json").write_text(json.dumps(installed))
@@ -103,24 +104,41 @@ def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, cal
         publish()
 
 
-def test_manifests_are_written_again_only_after_a_check_or_with_a_warning(tmp_path, monkeypatch, capsys):
-    def refuse(_node):
-        raise AdminError("unauthorized", "the admin token is missing or wrong")
+@pytest.mark.parametrize(
+    ("variable", "answering", "error", "options", "code", "message"),
+    [
+        ("", 0, "unreachable", (), 9, "set TICKETING_KUBECTL=kubectl"),
+        ("", 0, "unreachable", ("--out", "elsewhere"), 9, "pass --files-only"),
+        ("kubectl", 0, "unreachable", (), 9, "the reason"),
+        ("kubectl", 1, "unreachable", (), 9, "when the nodes answer"),
+        ("kubectl", 0, "unauthorized", (), 9, survey.OUTDATED),
+        ("kubectl", 0, "unauthorized", ("--files-only",), 0, "brings revoked ones back"),
+        ("kubectl", 2, "unreachable", (), 0, ""),
+        ("", 2, "unreachable", (), 0, ""),  # In a pod, the names resolve.
+    ],
+)
+def test_manifests_are_written_again_only_after_a_check_or_with_files_only(
+    tmp_path, monkeypatch, capsys, variable, answering, error, options, code, message
+):
+    def answer(node):
+        if int(node.name[-1]) > answering:
+            raise AdminError(error, "the reason")
+        return parse(NodeStatus, node_status(int(node.name[-1]), process={"loaded": credentials_of(node)}))
 
-    def deploy(image):
-        code = main(["deploy", "kubernetes", "--image", image, "--force", "--config", str(directory)])
+    def deploy(image, *options):
+        code = main(
+            ["deploy", "kubernetes", "--image", image, "--force", "--config", str(directory), *options]
+        )
         return code, " ".join(capsys.readouterr().err.split())
 
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(survey, "node_status", answer)
     directory = init(tmp_path, pod_hosts())
     assert "revoked" not in deploy("first")[1]
-    code, errors = deploy("second")
-    assert (code, "brings revoked credentials back" in errors) == (0, True)
-
-    monkeypatch.setenv(port_forward.KUBECTL, "kubectl")
-    monkeypatch.setattr(survey, "node_status", refuse)
-    code, errors = deploy("third")
-    assert (code, survey.OUTDATED in errors) == (9, True)
-    assert "third" not in (directory / "deploy/kubernetes/ticketing.yaml").read_text()
+    monkeypatch.setenv(port_forward.KUBECTL, variable)
+    found, errors = deploy("second", *options)
+    assert (found, message in errors, "revoked" in errors) == (code, True, bool(message)), errors
+    assert any("second" in file.read_text() for file in tmp_path.rglob("ticketing.yaml")) == (code == 0)
 
 
 def test_edits_by_hand_outdate_only_the_other_copies(tmp_path, monkeypatch):

@@ -82,7 +82,9 @@ def test_volume_fits_xfs_and_keeps_the_size_of_an_installed_manifest(tmp_path):
     directory = init(tmp_path, pod_hosts())
 
     def size(*options):
-        out = deploy(directory, "kubernetes", "--image", "ticketing:test", "--force", *options)
+        out = deploy(
+            directory, "kubernetes", "--image", "ticketing:test", "--force", "--files-only", *options
+        )
         *_, stateful_set = yaml.safe_load_all((out / "ticketing.yaml").read_text())
         return stateful_set["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
 

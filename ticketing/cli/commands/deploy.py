@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ticketing.advice import Command, Prose, cmd, prose_of
-from ticketing.advice.programs import KUBECTL, kubectl, wait_for_rollout
+from ticketing.advice import Command, cmd
+from ticketing.advice.programs import kubectl, wait_for_rollout
 from ticketing.cli.context import Context
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.config.directory.find import node_files
@@ -26,7 +24,6 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE
 from ticketing.inputs.platforms import in_pod, pod_at
-from ticketing.inputs.problems import ConfigError
 from ticketing.operate.lookup import HERE, Found, Need, admin_access, announce, locate_nodes
 from ticketing.paths import exists, is_file
 
@@ -163,6 +160,10 @@ def kubernetes(
         str | None,
         typer.Option(metavar="SIZE", help="Each volume's size. Default: as in the last manifest, or 1Gi."),
     ] = None,
+    files_only: Annotated[
+        bool,
+        typer.Option("--files-only", help="Ask no node. An outdated copy then revives revoked credentials."),
+    ] = False,
     directory: Directory = None,
     out: Out = None,
     force: Force = False,
@@ -174,15 +175,20 @@ def kubernetes(
     The nodes' hosts must be pod DNS names, such as node-1.ticketing.default.svc.cluster.local. They determine
     the Service name and the namespace. The Helm chart is an alternative that needs no cluster directory.
 
-    With TICKETING_KUBECTL, it exits with 9 and writes nothing if this directory is out of date.
+    After its first run, it writes nothing and exits with 9 unless most nodes confirm that this directory is
+    current. Set TICKETING_KUBECTL, so that it reaches them.
     """
+    from ticketing.deploy.cluster import read_cluster
+    from ticketing.deploy.kubernetes import SECRETS_FILE
     from ticketing.deploy.kubernetes.manifests import first_pod, kubernetes_files, volume_size
+    from ticketing.operate.credentials.manifests import clear_for_manifests
 
     cluster, out = _read(context, directory, out, "kubernetes")
     namespace, size = first_pod(cluster).namespace, volume_size(storage, out)
     _check_image(cluster, image)
-    is_first = not exists(out / "ticketing.yaml")
-    cluster = _with_checked_credentials(cluster, is_first=is_first)
+    is_first = not (exists(out / "ticketing.yaml") or exists(cluster.path / SECRETS_FILE))
+    clear_for_manifests(cluster.path, is_first=is_first, files_only=files_only)
+    cluster = read_cluster(cluster.path)  # The files now carry their revision.
     files = kubernetes_files(cluster, image, size)
     wait = wait_for_rollout(_near(out / "rollout.sh"), namespace, len(cluster.nodes))
     result = _write(cluster, files, out, [kubectl("", "apply", "-f", _near(out)), wait], force)
@@ -276,40 +282,6 @@ def _check_image(cluster: DeployedCluster, image: str) -> None:
         warn(
             "clock.chronyc is set, but the standard image has no chronyc; unset it, or no lock will be granted"
         )
-
-
-def _with_checked_credentials(cluster: DeployedCluster, *, is_first: bool) -> DeployedCluster:
-    """Applying the manifests replaces the nodes' credentials, and kubectl checks nothing.
-
-    The files record which credentials went out. The next check could otherwise not tell this directory's own edit
-    from another copy's.
-    """
-    from ticketing.config.credentials.revisions import record_first_digest, record_revision
-    from ticketing.config.directory.cluster import ClusterDirectory
-    from ticketing.deploy.cluster import read_cluster
-    from ticketing.operate.credentials.survey import Survey, take_survey
-
-    directory = ClusterDirectory(cluster.path)
-    survey = take_survey(directory) if os.environ.get(KUBECTL) else Survey()
-    if survey.outdated:
-        raise survey.refusal(f"; without {KUBECTL} it checks nothing, and can bring revoked credentials back")
-    # A copy that cannot be written still gives the right manifests.
-    with contextlib.suppress(ConfigError), directory.lock(despite_conflict=True):
-        if survey.sees_majority:
-            record_revision(directory)
-        else:
-            record_first_digest(directory)
-    if not (is_first or survey.views):
-        step: Prose = f"repeat this command with {KUBECTL}=kubectl while the nodes run"
-        if survey.errors:
-            step = "repeat this command when the nodes answer: " + prose_of(
-                next(iter(survey.errors.values()))
-            )
-        warn(
-            "no node has confirmed that this directory is current, and applying an outdated secrets.yaml brings"
-            " revoked credentials back; to check, " + step
-        )
-    return read_cluster(cluster.path)
 
 
 def _write(

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
 from pathlib import Path
 
 from ticketing.advice import Prose, cmd
-from ticketing.advice.programs import kubectl
+from ticketing.advice.programs import KUBECTL, kubectl
 from ticketing.deploy.cluster import STOP_MARGIN_S, DeployedCluster
 from ticketing.deploy.files import Files, render
 from ticketing.deploy.kubernetes import SECRETS_FILE
@@ -36,7 +37,8 @@ def redeploy_steps(root: Path) -> Prose:
     out = (root / SECRETS_FILE).parent
     image = _last_value(out, r'&image "?([^"\s]+)') or "IMAGE"
     apply = kubectl("", "apply", "-f", out)  # The manifests name their namespace.
-    return "run " + cmd.DEPLOY_KUBERNETES(image=image, force=True) + " and " + apply
+    run = "run " if os.environ.get(KUBECTL) else f"set {KUBECTL}=kubectl, and run "
+    return run + cmd.DEPLOY_KUBERNETES(image=image, force=True) + " and " + apply
 
 
 def _last_value(out: Path, pattern: str) -> str:

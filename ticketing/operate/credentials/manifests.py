@@ -1,0 +1,61 @@
+"""The check before `deploy kubernetes`, whose files replace the nodes' credentials. kubectl checks nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+from ticketing.advice import Prose, prose_of
+from ticketing.advice.programs import KUBECTL
+from ticketing.config.credentials.revisions import record_first_digest, record_revision
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.console.errors import CommandFailed, ExitCode, warn
+from ticketing.inputs.problems import ConfigError
+from ticketing.operate.credentials.survey import Survey, take_survey
+
+_UNCHECKED = (
+    "--files-only asked no node. Applying secrets.yaml replaces all of the nodes' credentials, so an outdated copy"
+    " brings revoked ones back"
+)
+_OR_UNCHECKED = "; to write the files unchecked, pass --files-only, which can bring revoked credentials back"
+
+
+def clear_for_manifests(root: Path, *, is_first: bool, files_only: bool) -> None:
+    """Fail unless most nodes confirm that a directory is current. Then record which credentials go out.
+
+    Without that record, the next check could not tell this directory's own edit from another copy's.
+
+    Args:
+        root: The cluster directory.
+        is_first: It has no manifests yet, so its nodes need not exist.
+        files_only: Ask no node, and say so.
+
+    """
+    directory, survey = ClusterDirectory(root), Survey()
+    if files_only:
+        warn(_UNCHECKED)
+    elif os.environ.get(KUBECTL) or not is_first:
+        survey = take_survey(directory)
+        if survey.outdated:
+            raise survey.refusal(_OR_UNCHECKED)
+        if not (survey.sees_majority or is_first):
+            raise _unconfirmed(survey)
+    # A copy that cannot be written still gives the right manifests.
+    with contextlib.suppress(ConfigError), directory.lock(despite_conflict=True):
+        if survey.sees_majority:
+            record_revision(directory)
+        else:
+            record_first_digest(directory)
+
+
+def _unconfirmed(survey: Survey) -> CommandFailed:
+    problem: Prose = (
+        "wrote no manifests, because most nodes must first confirm that this directory is current"
+    )
+    step = f"set {KUBECTL}=kubectl, so that this command reaches the pods, and run it again"
+    if os.environ.get(KUBECTL):
+        step = "run this command again when the nodes answer"
+        if survey.errors:
+            problem += ": " + prose_of(next(iter(survey.errors.values())))
+    return CommandFailed(problem, ExitCode.UNHEALTHY, hint=step + _OR_UNCHECKED)
