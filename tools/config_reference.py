@@ -44,7 +44,7 @@ for a restart.
 
 Files with secrets should have mode 0600, or 0640 if root owns them. Edits keep a file's owner and comments.
 `token-changes.json` starts with the owner and the group access of `admin.toml`. A user who may not read or write it can
-still run every command, but may get no warning of an unfinished removal or an outdated directory.
+still run every command, but is not told of unfinished removals.
 
 ## Lookup
 

@@ -19,9 +19,10 @@ runner can end that process with its container, so prefer one script under `tick
 Pass the fencing token to the later steps. Start each with {cmd.EXTEND("KEY", "TOKEN")!s}, which exits with 10 if the
 lock has been lost. Success shows that the lock has lasted until now, not that the background process is alive.
 
-Put {cmd.RELEASE("KEY", "TOKEN")!s} in a step that always runs, even after a failure or a cancellation. Otherwise the
-key stays blocked until --max-time is over, or an operator uses {cmd.LOCKS_REVOKE("KEY", "TOKEN")!s}. The background
-process exits within a third of the lease after the release.
+Put {cmd.RELEASE("KEY", "TOKEN")!s} in a last step that also runs after a failure. Skip it after a cancellation,
+because the cancelled step may still be working. Without a release, the key stays blocked until --max-time is over, or
+an operator uses {cmd.LOCKS_REVOKE("KEY", "TOKEN")!s}. The background process exits within a third of the lease after
+the release.
 
 With `-- CMD`, run CMD under the lock and release it afterwards. CMD is stopped before the lease expires, so a longer
 job needs --extend or `ticketing run`.
