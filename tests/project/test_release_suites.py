@@ -1,13 +1,16 @@
 """A changed page voids the results of the release suites that read it, and a repair those that can see it."""
 
+import ast
 import functools
 import re
 import subprocess
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from tests.support.needs import missing
+from tests.support.runbook import commands
 from tests.support.source_tree import PROJECT
 from tests.support.suites import stages_of
 from tools.release_areas import AREAS, sees
@@ -140,3 +143,27 @@ def test_every_listed_page_exists() -> None:
 def test_a_suite_lists_the_pages_that_its_tests_name(suite: Suite) -> None:
     unlisted = {page: file for file in sources(suite) for page in pages_named(file) if not voids(page, suite)}
     assert not unlisted, f"add these to the pages of {suite.name} in tools/release_suites.py"
+
+
+def text_of(node: ast.expr | None, file: Path) -> str | None:
+    """Return the value of a string literal or of a module's constant, and None for any other expression."""
+    if isinstance(node, ast.Name) and node.id.isupper():
+        return getattr(import_module(".".join(file.relative_to(PROJECT).with_suffix("").parts)), node.id)
+    return node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else None
+
+
+def test_the_sections_that_the_lab_follows_exist_with_the_commands_that_it_changes() -> None:
+    """The lab itself would find a renamed heading only at a release, after booting its machines."""
+    calls = [
+        (file, *node.args)
+        for file in TESTS.glob("deploy/lab/**/*.py")
+        for node in ast.walk(ast.parse(file.read_text()))
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "follow"
+    ]
+    assert calls
+    for file, page, title, *changes in calls:
+        if (name := text_of(page, file)) and (heading := text_of(title, file)):
+            lines = commands(name, heading)
+            keys = [key for change in changes if isinstance(change, ast.Dict) for key in change.keys]
+            for old in filter(None, (text_of(key, file) for key in keys)):
+                assert any(old in line.command for line in lines), f"{name}, {heading!r} lacks {old!r}"
