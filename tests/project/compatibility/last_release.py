@@ -36,9 +36,12 @@ PARTS = {
 
 _RELEASED = re.compile(
     r"(tests|docs|examples|benchmarks|tools)/.*|.*\.md"
-    r"|clients/(.*/(tests?|examples|scripted)/.*|.*/driver/.*\.(go|java)|.*_test\.go)"
+    r"|clients/(?!rust/src/core/)(.*/(tests?|examples|scripted)/.*|.*/driver/.*\.(go|java)|.*_test\.go)"
 )
-"""The tests, their drivers, and the pages and examples that they run. All other files come from this checkout."""
+"""The tests, their drivers, and the pages and examples that they run. All other files come from this checkout.
+
+So do the tests of Rust's core, which call nothing that a program can call.
+"""
 
 
 def assemble(tree: Path) -> None:
@@ -66,7 +69,7 @@ def run(part: Part, tree: Path, differences: Differences, selection: list[str]) 
     environment = os.environ | {"TICKETING_TESTS_COMPLETE": "1", "TICKETING_TESTS_STRICT": "1"}
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     # Without a stamp, make does not install the tree into the caller's virtual environment.
-    make = ["make", f"VENV={os.path.relpath(sys.prefix, tree)}", "STAMP=", *part.targets.split()]
+    make = ["make", "VENV=.venv", "STAMP=", *part.targets.split()]
     if part.targets and subprocess.call(make, cwd=tree, env=environment):
         return [f"`make {part.targets}` failed, and its output is above"]
     if not part.folders:
