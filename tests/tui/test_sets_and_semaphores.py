@@ -107,6 +107,23 @@ async def test_revoking_one_permit_leaves_the_others(cluster, broker, locks, mon
     assert [await permit.release() for permit in (*permits, successor)] == [True, False, True, False]
 
 
+async def test_beside_a_weight_every_waiter_shows_its_weight_and_none_its_limit(cluster, broker):
+    held = await broker.semaphore("cores", 8, weight=8).acquire()
+    waiting = [
+        asyncio.create_task(broker.semaphore("cores", 8, weight=weight).acquire()) for weight in (6, 1)
+    ]
+    async with run_dashboard(cluster, size=(80, 24)) as top:
+        await top.until_shown("2 waiting")
+        await top.until_shown("8 of 8 permits")
+        await top.press("enter")
+        await top.until_shown("(weight 6)")
+        assert top.shows("(weight 1)")
+        assert not top.shows("(limit 8)")
+    await held.release()
+    for ticket in await asyncio.gather(*waiting):
+        await ticket.release()
+
+
 async def test_a_weight_shows_with_its_slots_and_explains_a_wait(cluster, broker, locks, tmp_path, capfd):
     held = [await broker.semaphore("gpu", 8, weight=weight).acquire() for weight in (3, 1)]
     waiting = asyncio.create_task(broker.semaphore("gpu", 8, weight=6, note="training").acquire())

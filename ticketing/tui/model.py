@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
@@ -24,6 +25,7 @@ from ticketing.reports.models import (
     NodeStatus,
     PeerClock,
     QueueEntries,
+    Waiter,
 )
 from ticketing.tui.query import Query
 from ticketing.units import MS
@@ -74,7 +76,7 @@ class ClusterView:
         return PeerClock(difference_ms=0.0) if node is self.leader_node else self.leader.clock.peer(node.name)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class LockList:
     """A page of locks. After a failed request it keeps its rows and has an `error`."""
 
@@ -91,6 +93,16 @@ class LockList:
     error: str = ""
     queued: QueueEntries = field(default_factory=QueueEntries)
     """The waiters that the filter finds."""
+
+    @cached_property
+    def names(self) -> frozenset[str]:
+        """The holders' names. Each row is shortened so that it differs from these."""
+        return frozenset(map(holder_name, self.locks))
+
+    @cached_property
+    def notes(self) -> frozenset[str]:
+        """The same for the notes."""
+        return notes_of(self.locks)
 
     def rows(self) -> list[Lock]:
         """Return one lock for each semaphore, shared lock and key set. A set shows the key with the most waiters."""
@@ -185,6 +197,11 @@ def members_label(lock: Lock) -> str:
     if lock.shared:
         return f"{count(lock.in_use)} {'reader' if lock.in_use == 1 else 'readers'}"
     return f"{count(lock.in_use)} of {count(lock.limit)} permits" if lock.limit else ""
+
+
+def notes_of(rows: Iterable[Lock | Waiter]) -> frozenset[str]:
+    """Return the notes of a table's rows."""
+    return frozenset(row.note for row in rows if row.note)
 
 
 def holder_name(lock: Lock) -> str:

@@ -12,14 +12,14 @@ from textual.content import Content
 
 from ticketing.console.numbers import count, duration
 from ticketing.console.text import Cell, Line, Tone
-from ticketing.reports.models import HOT_ORDERS, Lock
+from ticketing.reports.models import HOT_ORDERS, Lock, any_weight
 from ticketing.tui.events import KeyHistory
 from ticketing.tui.live.base import LOCK_BINDINGS, NODE_BINDINGS, DashboardScreen
 from ticketing.tui.live.keybar import KeyBar
 from ticketing.tui.live.lines import Lines
 from ticketing.tui.live.rows import Rows
 from ticketing.tui.live.styles import panel
-from ticketing.tui.model import ClientsView, HotList, KeyView, holder_name
+from ticketing.tui.model import ClientsView, HotList, KeyView, holder_name, notes_of
 from ticketing.tui.query import rows_for
 from ticketing.tui.render import legends
 from ticketing.tui.render.columns import header_line
@@ -32,7 +32,6 @@ from ticketing.tui.render.locks import (
     hot_header,
     hot_row,
     key_lines,
-    notes_of,
     permit_row,
     waiter_name,
     waiter_row,
@@ -149,6 +148,7 @@ class KeyScreen(_DetailScreen):
                 self.glyphs,
                 names=frozenset(map(waiter_name, view.detail.waiters)),
                 notes=notes_of(view.detail.waiters),
+                weighted=any_weight(view.detail.waiters),
             ),
         )
         history = self.query_one("#history", Lines)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from functools import lru_cache
 
 from ticketing.admin.keys import with_token_name
@@ -11,7 +10,7 @@ from ticketing.advice import cmd
 from ticketing.console.numbers import bar, count, duration
 from ticketing.console.text import Cell, Glyphs, Line, Tone, width_of, wrap
 from ticketing.reports.models import Client, HotKey, Lock, Waiter
-from ticketing.tui.model import KeyView, Snapshot, held_ms, holder_name, key_label, members_label
+from ticketing.tui.model import KeyView, LockList, Snapshot, held_ms, holder_name, key_label, members_label
 from ticketing.tui.render.columns import Column, column_widths, header_line, joined_row_line, row_line, spaced
 from ticketing.tui.render.names import shorten
 from ticketing.tui.state import DashboardState
@@ -191,10 +190,10 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
     glyphs, left, members = state.glyphs, _lease_fraction(lock), members_label(lock)
     columns = lock_columns(state, width)
     changed = Tone.CHANGED if lock.identity in state.handed_over else None
-    listed = state.snapshot.locks.locks if state.snapshot else ()
-    names, note = frozenset(map(holder_name, listed)), "" if members else lock.note or ""
+    listed = state.snapshot.locks if state.snapshot else LockList(state.query)
+    note = "" if members else lock.note or ""
     holder = (
-        shortened("HOLDER", holder_name(lock), names, columns, width, glyphs)
+        shortened("HOLDER", holder_name(lock), listed.names, columns, width, glyphs)
         if lock.token
         else glyphs.safe(holder_name(lock))
     )
@@ -214,7 +213,7 @@ def lock_row(state: DashboardState, wall_ms: float | None, lock: Lock, width: in
         "LEASE": Cell(draw_bar(left, BAR_WIDTH, glyphs), expiring or Tone.BAR),
         "WAITERS": Cell(count(lock.waiting), Tone.NAME if lock.waiting else Tone.DIM),
         "MAX WAIT": Cell(duration(lock.longest_wait_ms), Tone.PLAIN if lock.waiting else Tone.DIM),
-        "NOTE": Cell(note and shortened("NOTE", note, notes_of(listed), columns, width, glyphs)),
+        "NOTE": Cell(note and shortened("NOTE", note, listed.notes, columns, width, glyphs)),
     }
     cells = [by_title[column.title] for column in columns]
     if lock.blocked_by:  # A free key has no holder or lease, so the blocking key gets their columns.
@@ -289,11 +288,6 @@ def waiter_name(waiter: Waiter) -> str:
     return with_token_name(waiter.name or "", waiter.token_name)
 
 
-def notes_of(rows: Iterable[Lock | Waiter]) -> frozenset[str]:
-    """Return the notes of a table's rows."""
-    return frozenset(row.note for row in rows if row.note)
-
-
 def with_notes(columns: tuple[Column, ...], notes: frozenset[str]) -> tuple[Column, ...]:
     """Add a column for `notes` if there are any. A note names the job, so the minor columns go first."""
     if not notes:
@@ -339,13 +333,17 @@ def waiter_row(
     width: int,
     names: frozenset[str] = frozenset(),
     notes: frozenset[str] = frozenset(),
+    *,
+    weighted: bool = False,
 ) -> Line:
-    """Return the row for a queue position and its waiter. `names` and `notes` are those of all rows."""
+    """Return the row for a queue position and its waiter. `names`, `notes` and `weighted` describe all rows."""
     position, waiter = entry
     columns = with_notes(WAITER_COLUMNS, notes)
     cells = [
         Cell(str(position), Tone.DIM),
-        _client_cell("CLIENT", waiter_name(waiter), _kind(waiter), names, columns, width, glyphs),
+        _client_cell(
+            "CLIENT", waiter_name(waiter), _kind(waiter, weighted=weighted), names, columns, width, glyphs
+        ),
         Cell(glyphs.safe(waiter.remote), Tone.DIM),
         Cell(duration(waiter.waited_ms)),
         Cell(UNKNOWN_TIMEOUT, Tone.DIM)
@@ -360,11 +358,9 @@ def waiter_row(
     return row_line(columns, cells[: len(columns)], width, glyphs)
 
 
-def _kind(waiter: Waiter) -> str:
-    if waiter.shared:
-        return " (reader)"
-    if waiter.limit:
-        return f" ({waiter.permits_name})"
+def _kind(waiter: Waiter, *, weighted: bool) -> str:
+    if kind := waiter.kind(weighted=weighted):
+        return f" ({kind})"
     return f" (set of {len(waiter.keys)})" if waiter.keys else ""
 
 

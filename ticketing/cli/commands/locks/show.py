@@ -56,6 +56,7 @@ from ticketing.reports.models import (
     Lock,
     LockDetail,
     Waiter,
+    any_weight,
     objects,
     parse,
 )
@@ -174,7 +175,7 @@ async def _inspect(access: Access, key: str, limit: int) -> dict[str, Any]:
 
 
 def _permit_table(permits: Sequence[Lock]) -> Lines:
-    weighted = _any_weight(permits)
+    weighted = any_weight(permits)
     yield from used_columns(
         ("SLOT", "WEIGHT", "TOKEN", "HOLDER", "AGE", "LEFT", "OWN LIMIT", "NOTE"),
         [
@@ -230,7 +231,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
             yield (f"extensions: {lock.renewal}")
     yield (f"waiters: {detail.waiting}")
     if detail.waiters:
-        weighted = _any_weight(detail.waiters)
+        weighted = any_weight(detail.waiters)
         yield from table(
             (
                 "#",
@@ -252,7 +253,7 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
                     UNKNOWN_TIMEOUT if waiter.renews else seconds(waiter.wait_left_ms),
                     cell(waiter.lease_s, "{} s"),
                     ", ".join(map(display_key, waiter.keys)),
-                    _kind(waiter, weighted=weighted),
+                    waiter.kind(weighted=weighted),
                     printable(waiter.note or ""),
                 )
                 for position, waiter in enumerate(detail.waiters, start=1)
@@ -260,17 +261,6 @@ def _show_detail(found: dict[str, Any], *, lists_waiters: bool) -> Lines:
         )
     if lists_waiters and detail.waiting > len(detail.waiters):
         yield Note(TRUNCATED)
-
-
-def _any_weight(rows: Sequence[Lock | Waiter]) -> bool:
-    return any((row.weight or 1) > 1 for row in rows)
-
-
-def _kind(waiter: Waiter, *, weighted: bool) -> str:
-    """Beside a weight, a limit would read like another weight."""
-    if weighted and waiter.weight:
-        return f"weight {waiter.weight}"
-    return "reader" if waiter.shared else waiter.permits_name if waiter.limit else ""
 
 
 def _page(key: str, detail: LockDetail, *, lists_waiters: bool) -> Page:
@@ -305,7 +295,7 @@ def _page(key: str, detail: LockDetail, *, lists_waiters: bool) -> Page:
 
 
 def _permit_block(permits: Sequence[Lock]) -> Table:
-    weighted = _any_weight(permits)
+    weighted = any_weight(permits)
     return Table(
         (
             Column("SLOT", right=True, cut_to=8),
@@ -334,7 +324,7 @@ def _permit_block(permits: Sequence[Lock]) -> Table:
 
 
 def _queue_block(waiters: Sequence[Waiter]) -> Table:
-    weighted = _any_weight(waiters)
+    weighted = any_weight(waiters)
     return Table(
         (
             Column("#", right=True),
@@ -357,7 +347,7 @@ def _queue_block(waiters: Sequence[Waiter]) -> Table:
                 UNKNOWN_TIMEOUT if waiter.renews else duration(waiter.wait_left_ms),
                 lease_of(waiter.lease_s),
                 ", ".join(map(display_key, waiter.keys)),
-                _kind(waiter, weighted=weighted),
+                waiter.kind(weighted=weighted),
                 printable(waiter.note or ""),
             )
             for position, waiter in enumerate(waiters, start=1)
