@@ -26,7 +26,7 @@ from ticketing.admin.client import (
 from ticketing.admin.errors import AdminError
 from ticketing.admin.versions import require_supported
 from ticketing.advice import cmd
-from ticketing.reports.models import NodeStatus, to_int
+from ticketing.reports.models import PAGE_MAX, NodeStatus, objects, to_int
 
 WITHIN_S = 10.0
 """An election takes much less than this, so a cluster that has no leader for longer needs an operator."""
@@ -77,6 +77,22 @@ class LeaderClient:
     ) -> dict[str, Any]:
         """Run a query."""
         return self.request("GET", with_query(path, query or {}), within_s=within_s)
+
+    def pages(self, path: str, field: str, limit: int, query: Mapping[str, object]) -> list[dict[str, Any]]:
+        """Follow a query's pages over one connection, until their `field` has had `limit` rows (0 for all)."""
+
+        async def fetch(client: AdminClient) -> list[dict[str, Any]]:
+            pages: list[dict[str, Any]] = []
+            rows = 0
+            after: object = ""
+            while after is not None and not 0 < limit <= rows:
+                count = min(PAGE_MAX, limit - rows) if limit else PAGE_MAX
+                target = with_query(path, {**query, "after": after, "limit": count})
+                pages.append(page := await self._request(client, "GET", target, None, WITHIN_S))
+                rows, after = rows + len(objects(page.get(field))), page.get("next")
+            return pages
+
+        return run_blocking(self._access, fetch)
 
     def post(self, path: str, body: Mapping[str, object], *, method: str = "POST") -> dict[str, Any]:
         """Run a command. Every retry carries the same id, so the command takes effect at most once."""

@@ -88,8 +88,13 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterator[str]
     """Yield aligned columns. Lines are never wrapped, because programs read them too."""
     from ticketing.console.text import width_of  # The lock commands import this module, and print no table.
 
-    lines = [list(header), *(list(row) for row in rows)]
-    widths = [max(width_of(row[n]) for row in lines) for n in range(len(header))]
-    for row in lines:
-        cells = [cell + " " * (width - width_of(cell)) for cell, width in zip(row, widths, strict=True)]
+    def padded(column: Sequence[str]) -> list[str]:
+        if "".join(column).isascii():
+            width = max(map(len, column))
+            return [cell.ljust(width) for cell in column]
+        widths = list(map(width_of, column))
+        width = max(widths)
+        return [cell + " " * (width - own) for cell, own in zip(column, widths, strict=True)]
+
+    for cells in zip(*map(padded, zip(header, *rows, strict=True)), strict=True):
         yield "  ".join(cells).rstrip()

@@ -10,6 +10,7 @@ import pytest
 from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, START_WALL_NS, Machine, VirtualCluster, formed
 from ticketing.node.admin.lock_search import Selection
+from ticketing.node.admin.status import as_json
 from ticketing.node.errors import CannotError
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
@@ -26,11 +27,11 @@ def hold(cluster: VirtualCluster, keys: list[bytes], lease: int = 60) -> None:
 
 
 def listed(machine: Machine, prefix: str = "", after: str = "", limit: int = 100) -> dict[str, Any]:
-    return finish(machine.up.reports.keys(Selection(prefix.encode()), after.encode(), limit))
+    return as_json(finish(machine.up.reports.keys(Selection(prefix.encode()), after.encode(), limit)))
 
 
 def ordered(reports, order, prefix, limit, matches=None):
-    return finish(reports.first(order, Selection(prefix, matches), limit))
+    return as_json(finish(reports.first(order, Selection(prefix, matches), limit)))
 
 
 def keys_of(response: dict[str, Any]) -> list[str]:
@@ -81,7 +82,7 @@ def test_listing_restarts_after_a_snapshot(monkeypatch) -> None:
     old = node.state.table
     node.state.table = cluster.followers[0].up.state.table  # type: ignore[union-attr]
     old.dismantle(10)
-    assert keys_of(finish(listing)) == ["k", "l"]
+    assert keys_of(as_json(finish(listing))) == ["k", "l"]
     assert old.held.cursors == node.state.table.held.cursors == []
 
 
@@ -334,4 +335,4 @@ def test_listing_by_holder_drops_a_key_that_is_handed_over_meanwhile(monkeypatch
     scan = cluster.leader.up.reports.keys(Selection(holder="shop"), b"", 10)
     next(scan)
     cluster.request(cluster.connect(cluster.leader), frames.encode_q(9, 9, OWNER + 9, b"passes"), b"G")
-    assert keys_of(finish(scan)) == ["stays"]
+    assert keys_of(as_json(finish(scan))) == ["stays"]

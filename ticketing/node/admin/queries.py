@@ -44,7 +44,7 @@ WAITERS_PER_SLICE = 200
 
 @dataclass(eq=False)
 class Queries:
-    """Responds to read-only admin requests with JSON values, and collects the statistics for the metrics."""
+    """Responds to read-only admin requests, and collects the statistics for the metrics."""
 
     _local: LocalProcess
     _shell: Shell
@@ -57,11 +57,11 @@ class Queries:
     def __post_init__(self) -> None:
         self.search = LockSearch(self._local, self._leadership)
 
-    def keys(self, wanted: Selection, after: bytes, limit: int) -> Scan[dict[str, Any]]:
+    def keys(self, wanted: Selection, after: bytes, limit: int) -> Scan[models.LockPage]:
         """List the page of locks that follows a key."""
         return self._lock_page((yield from self.search.by_key(wanted, after, limit)))
 
-    def first(self, order: str, wanted: Selection, limit: int) -> Scan[dict[str, Any]]:
+    def first(self, order: str, wanted: Selection, limit: int) -> Scan[models.LockPage]:
         """List the first page by `age`, `lease_left` or `queue`. The last of these needs the leader."""
         scan = (
             self.search.by_queue(wanted, limit)
@@ -112,19 +112,18 @@ class Queries:
         blocking = None if leader is None else leader.lock_manager.blocked_by(key)
         return None if blocking is None else blocking.decode()
 
-    def _lock_page(self, page: Page) -> dict[str, Any]:
+    def _lock_page(self, page: Page) -> models.LockPage:
+        """The page stays a model, because converting its rows to JSON values would cost more than making them."""
         stale = self._leadership.serving is None
         # The table stores client names, not connections. One pass over 20,000 sessions takes about 1 ms.
         names = {held.name for _, held in page.rows if held is not None and held.name}
         remotes = {} if stale else self._clients.sessions.remotes_by_name(names)
-        return as_json(
-            models.LockPage(
-                locks=tuple(self._lock(key, held, remotes) for key, held in page.rows),
-                next=None if page.last_key is None else page.last_key.decode(),
-                stale=stale,
-                # Released dashboards take null as the sign to search by key instead.
-                more=None if page.head_only else page.more,
-            )
+        return models.LockPage(
+            locks=tuple(self._lock(key, held, remotes) for key, held in page.rows),
+            next=None if page.last_key is None else page.last_key.decode(),
+            stale=stale,
+            # Released dashboards take null as the sign to search by key instead.
+            more=None if page.head_only else page.more,
         )
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:

@@ -39,7 +39,7 @@ def bad_request(message: str) -> ApiError:
     return ApiError(400, "bad_request", message)
 
 
-def json_response(value: Mapping[str, object], status: int = 200) -> web.Response:
+def json_response(value: Mapping[str, object] | msgspec.Struct, status: int = 200) -> web.Response:
     """Return an uncacheable JSON response."""
     return web.json_response(
         body=msgspec.json.encode(value), status=status, headers={"Cache-Control": "no-store"}

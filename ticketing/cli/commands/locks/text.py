@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import compress
+from operator import itemgetter
 
 from ticketing.admin.keys import display_key, with_token_name
 from ticketing.advice import cmd
@@ -16,7 +17,7 @@ from ticketing.console.page.blocks import (
     Column,
     Table,
 )
-from ticketing.console.result import Lines, table
+from ticketing.console.result import table
 from ticketing.console.text import Cell, Tone
 from ticketing.console.words import counted
 from ticketing.reports.models import (
@@ -32,15 +33,15 @@ NOTE_WIDTH = 14
 """A note wraps at no less than this. It often ends in the number of a pipeline, so it is never cut."""
 
 
-def used_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> Lines:
-    """Yield a table without the columns that are empty in every row."""
-    used = [any(row[n] for row in rows) for n in range(len(header))]
-    yield from table(list(compress(header, used)), [list(compress(row, used)) for row in rows])
+def used_columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Return a table without the columns that are empty in every row."""
+    used = [any(map(itemgetter(n), rows)) for n in range(len(header))]
+    return table(list(compress(header, used)), (tuple(compress(row, used)) for row in rows))
 
 
-def lock_table(rows: Sequence[Lock], *, with_age: bool) -> Lines:
-    """Yield a table with one lock in each row."""
-    yield from used_columns(
+def lock_table(rows: Sequence[Lock], *, with_age: bool) -> Iterator[str]:
+    """Return a table with one lock in each row."""
+    return used_columns(
         ("KEY", "TOKEN", "HOLDER", "AGE", "LEFT", "LEASE", "WAITERS", "TYPE", "NOTE"),
         [
             (
