@@ -7,9 +7,9 @@ import os
 import re
 import shlex
 import subprocess
-import tempfile
 import threading
 import time
+lazy import tempfile
 
 from ticketing.advice.programs import KUBECTL
 from ticketing.inputs.platforms import Pod, pod_at

@@ -27,7 +27,8 @@ class LockCommand:
     """`acquire`, `extend`, `release` or `run`, with its parsed options."""
 
     def __init__(self, name: str, options: argparse.Namespace) -> None:
-        self._name = name
+        # Imported here, while `main` still has the garbage collector off. Its passes would add a twentieth to the run.
+        self._module = importlib.import_module(f"ticketing.cli.locking.{name}")
         self._options = options
 
     def __call__(self, invocation: Invocation) -> int:
@@ -41,8 +42,7 @@ class LockCommand:
             invocation._replace(selection=selection), "json" if options.json else options.output
         )
         del options.json, options.output, options.context
-        module = importlib.import_module(f"ticketing.cli.locking.{self._name}")
-        return context.run(lambda: module.execute(options, context))
+        return context.run(lambda: self._module.execute(options, context))
 
 
 def parse_lock_command(invocation: Invocation) -> LockCommand | None:
