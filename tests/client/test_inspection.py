@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+from unittest import mock
 
 import pytest
 
@@ -76,3 +77,13 @@ async def test_inspection_gives_up_but_a_watch_lasts_until_the_broker_closes(new
     await broker.aclose()
     with pytest.raises(BrokerClosed):
         await watch
+
+
+async def test_inspections_of_one_iteration_share_a_write(new_server, new_broker, monkeypatch):
+    broker = new_broker(await new_server(scripts_inspections=True, answer=answer))
+    await broker.inspect("key")
+    transport = dispatcher_of(broker).pool.leader_session._transport
+    monkeypatch.setattr(transport, "write", write := mock.Mock(wraps=transport.write))
+    keys = [f"key-{number}" for number in range(20)]
+    assert [state.key for state in await asyncio.gather(*map(broker.inspect, keys))] == keys
+    assert [call.args[0].count(b"key-") for call in write.call_args_list] == [1, 19]

@@ -79,7 +79,7 @@ async def _ask(dispatcher: Dispatcher, key: bytes, version: int, token: int, wit
                 if pool.leader_session is None:
                     await dispatcher.wait_ready(SECOND)
                     continue
-                response = await pool.leader_session.inspect(key, version, token)
+                response = await pool.leader_session.inspect(key, version, token, batched=True)
                 if response == DENIED:
                     raise AccessDenied(f"cannot inspect '{escaped(key)}': " + OUT_OF_SCOPE)
                 if isinstance(response, KeyInfo) or response == BUSY:
