@@ -119,7 +119,12 @@ def is_valid_group(keys: Sequence[bytes], limit: int, weight: int = 1) -> bool:
 
 def slots_in(mask: int) -> tuple[int, ...]:
     """Return the slots of a mask in rising order. Bit N of the mask is slot N."""
-    return tuple([slot for slot, bit in enumerate(bin(mask)[:1:-1]) if bit == "1"])
+    bits, slots = bin(mask)[:1:-1], []
+    slot = bits.find("1")  # A loop over the bits would cost a step for each of up to 10,000 slots of others.
+    while slot >= 0:
+        slots.append(slot)
+        slot = bits.find("1", slot + 1)
+    return tuple(slots)
 
 
 def parse_mask(text: bytes) -> int:

@@ -100,8 +100,13 @@ function grant(permit: boolean): Layout {
 /** Bit N of the hexadecimal mask stands for slot N. */
 function slotsIn(mask: string): number[] {
   if (mask.length > MASK_DIGITS_MAX || !/^[0-9a-f]+$/.test(mask)) throw malformed("an invalid mask of slots");
-  const bits = [...BigInt(`0x${mask}`).toString(2)].reverse();
-  return bits.flatMap((bit, slot) => (bit === "1" ? [slot] : []));
+  const slots: number[] = [];
+  for (let at = mask.length - 1, first = 0; at >= 0; at--, first += 4) {
+    if (mask[at] === "0") continue; // In a large semaphore, nearly all digits stand for the slots of others.
+    const digit = Number.parseInt(mask.charAt(at), 16);
+    for (let bit = 0; bit < 4; bit++) if ((digit >> bit) & 1) slots.push(first + bit);
+  }
+  return slots;
 }
 
 /** `Y` has the fields of `G`, and a mask after its key. */

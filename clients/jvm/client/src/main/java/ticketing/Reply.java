@@ -2,7 +2,6 @@ package ticketing;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.math.BigInteger;
 import java.net.ProtocolException;
 import java.nio.ByteBuffer;
 import java.time.Duration;
@@ -11,7 +10,6 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.OptionalInt;
 import java.util.regex.Pattern;
-import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -92,8 +90,15 @@ record Reply(
     if (!MASK.matcher(mask).matches()) {
       throw new ProtocolException("a reply has an invalid mask of slots");
     }
-    BigInteger bits = new BigInteger(mask, 16);
-    return IntStream.range(0, bits.bitLength()).filter(bits::testBit).boxed().toList();
+    // Digit by digit, because BigInteger needs quadratic time to parse a long mask.
+    List<Integer> slots = new ArrayList<>();
+    for (int place = 0; place < mask.length(); place++) {
+      int digit = Character.digit(mask.charAt(mask.length() - 1 - place), 16);
+      for (; digit != 0; digit &= digit - 1) {
+        slots.add(4 * place + Integer.numberOfTrailingZeros(digit));
+      }
+    }
+    return List.copyOf(slots);
   }
 
   /** Returns the index of the next newline, or -1 if it has not arrived. */
