@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -112,11 +111,12 @@ class Timeline:
         if uses and self.column(min(times_ms)) == self.column(max(times_ms)):
             times_ms, waits_ms = times_ms[:1], [max(waits_ms)]
         for column, waited_ms in zip(map(self.column, times_ms), waits_ms, strict=True):
-            longest[column] = max(waited_ms, longest[column] or 0)
+            if waited_ms >= (longest[column] or 0):
+                longest[column] = waited_ms
         for time_ms, calls in gave_up:
             self.gave_up[self.column(time_ms)] += calls
 
-    def add_use(self, from_ms: float, to_ms: float, permits: int) -> tuple[int, float]:
+    def add_use(self, from_ms: float, to_ms: float, permits: int) -> tuple[int, int]:
         """Add a time in which this many permits were held. Return the last part that it reaches, and its end."""
         first, last = self.column(from_ms), self.column(to_ms)
         for column in range(first, last):
@@ -124,7 +124,7 @@ class Timeline:
             self.mean_in_use[column] += permits * (edge_ms - from_ms) / self.step_ms
             from_ms = edge_ms
         self.mean_in_use[last] += permits * (to_ms - from_ms) / self.step_ms
-        return last, self.window.from_ms + (last + 1) * self.step_ms
+        return last, int(self.window.from_ms + (last + 1) * self.step_ms)
 
 
 type _Held = tuple[int, int, int, int, int | None]
@@ -162,7 +162,7 @@ class Occupancy:
         ends, timeline, last_ms = self._ends, self._timeline, self._window.to_ms
         now_ms, in_use, limit, has_weights = self._now_ms, self._in_use, self.limit, self._has_weights
         full_ms = unknown_ms = used_ms = column = 0
-        edge_ms = -math.inf  # `used_ms` belongs to the timeline's column that ends then.
+        edge_ms = now_ms  # `used_ms` belongs to the timeline's column that ends then.
         for waited_ms, start_ms, end_ms, weight, next_limit in grants:
             has_weights = has_weights or weight > 1
             # Calls are served in order, so until this grant begins, a call waits exactly while this one does.

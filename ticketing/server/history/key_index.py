@@ -10,8 +10,10 @@ import sqlite3
 from collections import defaultdict
 from collections.abc import Buffer, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from heapq import nlargest
 from itertools import accumulate, count
+from operator import floordiv, iadd, mul
 from random import Random
 from typing import Any, NamedTuple
 
@@ -22,7 +24,7 @@ from ticketing.node.admin.history import TIME_LIMIT_MS
 from ticketing.server.history import blocks
 from ticketing.server.history.connection import Connection
 from ticketing.server.history.damage import is_damage
-from ticketing.server.history.open_runs import Kinds, OpenRun, add_ends
+from ticketing.server.history.open_runs import FIELDS, Kinds, OpenRun, add_ends
 
 ROUND_ENDS = 1 << 18
 """After this many ends, the index stores every open run and chooses its keys again. This bounds its memory."""
@@ -221,13 +223,20 @@ class KeyIndex:
 def _extend(ends: Ends, encoded: Buffer) -> None:
     """Add the ends of an `OpenRun.encoded`."""
     kinds, frames = _decode_run(encoded)
-    columns: list[list[int]] = [[], [], ends.held_ms, ends.waited_ms, []]
-    for frame in frames:
-        size = len(frame[0])
-        for column, values in zip(columns, frame, strict=True):
-            column += values if len(values) == size else values * size
-    token_steps, start_steps, _, _, numbers = columns
+    sizes = [len(frame[0]) for frame in frames]
+    token_steps, start_steps, held_ms, waited_ms, numbers = (
+        _column([frame[at] for frame in frames], sizes) for at in range(FIELDS)
+    )
     renumbered = {number: ends.kinds[Kind(*fields)] for number, fields in kinds.items()}
+    is_same = all(old == new for old, new in renumbered.items())
     ends.tokens.extend(accumulate(token_steps))
     ends.granted_ms.extend(accumulate(start_steps))
-    ends.kind.extend(map(renumbered.__getitem__, numbers))
+    ends.held_ms.extend(held_ms)
+    ends.waited_ms.extend(waited_ms)
+    ends.kind.extend(numbers if is_same else map(renumbered.__getitem__, numbers))
+
+
+def _column(parts: list[list[int]], sizes: list[int]) -> list[int]:
+    """Join one column of some frames. A single value is repeated to its frame's size."""
+    repeats = map(floordiv, sizes, map(len, parts), strict=True)
+    return reduce(iadd, map(mul, parts, repeats, strict=True), [])

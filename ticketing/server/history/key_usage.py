@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from heapq import nlargest
 from itertools import count, groupby
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 from ticketing.node.admin.recorder import HELD, Entry
@@ -76,9 +76,7 @@ def _page(
     if len(tokens) > 2 * size:
         last, tokens = tokens[size - 1], tokens[:size]
     positions = selection.selected_ends(read, list(map(position_of.__getitem__, tokens)))
-    chosen, granted_ms, held_ms, waited_ms, kind = (
-        tuple(map(each.__getitem__, positions)) for each in read[:-1]
-    )
+    chosen, granted_ms, held_ms, waited_ms, kind = _picked(read[:-1], positions)
     kinds = tuple((each.token_name or None, each.limit or 1, each.shared, each.weight) for each in read.kinds)
     others = (each for each in entries if after < each.token <= last and each.token not in position_of)
     return Page(
@@ -86,6 +84,12 @@ def _page(
         Ends(selection.search.key.decode(), chosen, granted_ms, held_ms, waited_ms, kind, kinds),
         None if last == TOKEN_LIMIT else last,
     )
+
+
+def _picked(columns: Sequence[list[int]], positions: list[int]) -> list[tuple[int, ...]]:
+    if len(positions) <= 1:  # `itemgetter` would return no tuple.
+        return [tuple(column[at] for at in positions) for column in columns]
+    return list(map(itemgetter(*positions), columns))
 
 
 def _last_token(runs: list[Run], after: int, size: int) -> int:

@@ -18,8 +18,8 @@ from ticketing.protocol.fields import TOKEN_LIMIT
 
 FRAME_ENDS: Final = 32
 """A run keeps fewer ends than this as Python's integers, which can take eight times the room of their frame."""
-_FIELDS: Final = 5
-_FRAME_VALUES: Final = FRAME_ENDS * _FIELDS
+FIELDS: Final = 5
+_FRAME_VALUES: Final = FRAME_ENDS * FIELDS
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 type Kinds = dict[tuple[Any, ...], int]
@@ -45,9 +45,9 @@ class OpenRun:
     def end_frame(self) -> None:
         """Encode the `values`, of which there must be some."""
         values, self.values = self.values, []
-        columns = [values[::_FIELDS]]
-        for field in range(1, _FIELDS):
-            column = values[field::_FIELDS]
+        columns = [values[::FIELDS]]
+        for field in range(1, FIELDS):
+            column = values[field::FIELDS]
             first = column[0]
             repeats = first == column[-1] and column.count(first) == len(column)
             columns.append([first] if repeats else column)
