@@ -1,6 +1,7 @@
 """Runs the last release's own tests against this checkout's code (tests/README.md#the-last-releases-tests)."""
 
 import argparse
+import json
 import os
 import re
 import shutil
@@ -58,6 +59,10 @@ def assemble(tree: Path) -> None:
         if source.is_file():
             (tree / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, tree / name)
+    # Today's tests inside the crate read the sections of example bytes that the release lacks.
+    for file in tree.glob("tests/protocol/golden*.json"):
+        today = json.loads((PROJECT / file.relative_to(tree)).read_bytes())
+        file.write_text(json.dumps(today | json.loads(file.read_bytes())))
     # Without this link, Rust's tests of real clusters find no command, and pass without running.
     (tree / ".venv").symlink_to(sys.prefix)
     # The old samples must ask for the new packages.
