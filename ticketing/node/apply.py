@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -16,6 +17,9 @@ from ticketing.node.shell import Shell
 from ticketing.node.state.checksums import Checksums
 from ticketing.node.state.local import MemberState
 from ticketing.raft.types import Entry, EntryKind
+
+FILE_ENDS_FROM: Final = 256
+"""So many ended grants do not wait for housekeeping, by which time they would have left the processor's cache."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -62,4 +66,6 @@ class Applier:
                     self._on_configuration(member, now_ns)
             if entry.index >= self._checksums.next_index:
                 self._checksums.applied(state)
+        if len(table.ended) >= FILE_ENDS_FROM:
+            self._activity.collect(table, now_ns, leading=leader is not None)
         return other
