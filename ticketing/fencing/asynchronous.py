@@ -1,7 +1,5 @@
 """Fencing on asyncio database connections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ticketing.fencing.adapters import adapt_async

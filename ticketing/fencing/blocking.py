@@ -1,9 +1,7 @@
 """Fencing on blocking database connections."""
 
-from __future__ import annotations
-
 from ticketing.fencing.adapters import adapt
-from ticketing.fencing.adapters._base import Options
+from ticketing.fencing.adapters._base import Options, run_now
 from ticketing.fencing.marks import TABLE, Marks, TicketLike
 
 
@@ -22,7 +20,7 @@ def create_marks(connection: object, *, table: str = TABLE) -> None:
         TypeError: The driver or database is not supported.
 
     """
-    adapt(connection, Options(table=table)).create_marks()
+    run_now(adapt(connection, Options(table=table)).create_marks)
 
 
 def advance_mark(
@@ -51,7 +49,9 @@ def advance_mark(
         TypeError: The driver or database is not supported.
 
     """
-    adapt(connection, Options(table=table)).fence(Marks([key], token, table, idle_timeout, shared=False))
+    run_now(
+        adapt(connection, Options(table=table)).fence, Marks([key], token, table, idle_timeout, shared=False)
+    )
 
 
 def check_mark(
@@ -62,7 +62,9 @@ def check_mark(
     Call this first in a transaction that reads under a shared lock. It blocks writers of the key until that
     transaction finishes. It takes the arguments of `advance_mark`, and raises the same errors.
     """
-    adapt(connection, Options(table=table)).fence(Marks([key], token, table, idle_timeout, shared=True))
+    run_now(
+        adapt(connection, Options(table=table)).fence, Marks([key], token, table, idle_timeout, shared=True)
+    )
 
 
 def advance_marks(
@@ -75,4 +77,4 @@ def advance_marks(
 
     On PostgreSQL, the default `idle_timeout` is the ticket's lease, or the server's own limit if that is stricter.
     """
-    adapt(connection, Options(table=table)).fence(Marks.of(ticket, table, idle_timeout))
+    run_now(adapt(connection, Options(table=table)).fence, Marks.of(ticket, table, idle_timeout))

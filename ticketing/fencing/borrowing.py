@@ -7,14 +7,12 @@ The pool gets the connection after the release has started, so its context manag
 nor adds one. It runs in the caller's task, where its context variables and cancel scopes belong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack
 from functools import cache, partial, partialmethod
 from inspect import iscoroutine
 from typing import Any
@@ -34,34 +32,24 @@ _PSYCOPG2_STATEMENTS = ("execute", "executemany", "callproc", "copy_from", "copy
 class Loan:
     """Lends one connection, and the cursors and prepared statements that come from it."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, asynchronous: bool) -> None:
         self.ended = False
         """Whether the body has ended, so that every further call is refused."""
-        self._stack: Any = None
+        self._asynchronous = asynchronous
+        self._stack: AsyncExitStack | None = None
         self._running: dict[object, object] = {}
         """The thread or task of each call that has begun."""
 
-    def take(self, connect: Callable[[], Any]) -> Any:
-        """Open a blocking connection."""
-        self._stack = ExitStack()
-        return self._stack.enter_context(_manager(connect(), "__enter__", "with", "pool.connection"))
-
-    async def take_async(self, connect: Callable[[], Any]) -> Any:
-        """Open an asyncio connection."""
+    async def take(self, connect: Callable[[], Any]) -> Any:
+        """Open the connection."""
         self._stack = AsyncExitStack()
+        if not self._asynchronous:
+            return self._stack.enter_context(_manager(connect(), "__enter__", "with", "pool.connection"))
         manager = _manager(connect(), "__aenter__", "async with", "pool.acquire")
         return await self._stack.enter_async_context(manager)
 
-    def give_back(self, *, failed: bool) -> None:
-        """Close a blocking connection, or return it to its pool. With `failed`, pass on the current exception."""
-        try:
-            if self._stack is not None:
-                self._stack.__exit__(*(sys.exc_info() if failed else (None, None, None)))
-        except Exception as failure:
-            log_unless_signal(_NOT_RETURNED, failure)
-
-    async def give_back_async(self, *, failed: bool) -> None:
-        """Like `give_back`, for asyncio."""
+    async def give_back(self, *, failed: bool) -> None:
+        """Close the connection, or return it to its pool. If the block has `failed`, pass on the current exception."""
         try:
             if self._stack is not None:
                 await self._stack.__aexit__(*(sys.exc_info() if failed else (None, None, None)))
@@ -72,15 +60,14 @@ class Loan:
         """Return the handle. SQLAlchemy's `Connection` needs none, because it is closed at the block's end."""
         return connection if is_a(connection, "sqlalchemy", "Connection") else _Handle(connection, self)
 
-    def settle(self) -> None:
-        """Wait for the calls that other threads have begun."""
-        while set(self._running.copy().values()) - {threading.get_ident()}:
-            time.sleep(_POLL_S)
-
-    async def settle_async(self) -> None:
-        """Wait for the calls that other tasks have begun."""
-        while set(self._running.copy().values()) - {asyncio.current_task()}:  # noqa: ASYNC110
-            await asyncio.sleep(_POLL_S)
+    async def settle(self) -> None:
+        """Wait for the calls that other threads or tasks have begun."""
+        caller = asyncio.current_task() if self._asynchronous else threading.get_ident()
+        while set(self._running.copy().values()) - {caller}:
+            if self._asynchronous:
+                await asyncio.sleep(_POLL_S)
+            else:
+                time.sleep(_POLL_S)  # noqa: ASYNC251
 
     def _begin(self, call: object, caller: object) -> None:
         self._running[call] = caller

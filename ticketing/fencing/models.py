@@ -1,7 +1,5 @@
 """The marks table as a SQLAlchemy model, for migration tools that drop every table that they do not know."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ticketing.fencing.marks import MYSQL_KEY_BYTES, TABLE, checked_table

@@ -4,22 +4,12 @@ Under REPEATABLE READ, a transaction's first plain SELECT opens a snapshot, and 
 in the snapshot differs from the locked row, the snapshot is older than some holder's commit.
 """
 
-from __future__ import annotations
-
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from typing import Any
 
-from ticketing.fencing.marks import (
-    MYSQL,
-    MYSQL_RAISE,
-    MYSQL_SNAPSHOT,
-    Execute,
-    Marks,
-    StaleSnapshotError,
-    mark_statements,
-    require_transaction,
-)
+from ticketing.fencing.marks import MYSQL_KEY_BYTES, Execute, Marks, StaleSnapshotError, require_transaction
 
 _RECORD_CHANGED = 1020
 _UNKNOWN_ERROR = 1105
@@ -32,6 +22,15 @@ _OUT_OF_RANGE = 1690
 _SERVER_GONE = 2006
 _SERVER_LOST = 2013
 _IDLE_TOO_LONG = 4031
+
+# Only a row can be locked, so readers insert one too. Both inserts leave a stored mark as it is.
+_INSERT_AS_WRITER = (
+    "INSERT INTO {} (`key`, token) VALUES (UNHEX(:key), 0) ON DUPLICATE KEY UPDATE token = token"
+)
+_INSERT_AS_READER = "INSERT IGNORE INTO {} (`key`, token) VALUES (UNHEX(:key), 0)"
+_READ = "SELECT token FROM {} WHERE `key` = UNHEX(:key)"
+_RAISE = "UPDATE {} SET token = :token WHERE `key` = UNHEX(:key)"
+_TURN = "SHA2(CONCAT_WS(' ', DATABASE(), '{}', :key), 256)"
 
 # MySQL has no RETURNING, and its row count is the same for a new key and a stale token. So the statement fails unless
 # the stored mark is the token. An overflow is an error in every SQL mode, but only in integer arithmetic. The column
@@ -55,17 +54,15 @@ _MARIADB_LIMITS = (
 )
 
 
-def _each_limit(assignments_for: Callable[[str], str]) -> str:
-    """Join the assignments for every idle limit, so that one SET works on both servers.
+def _each_limit(assignments: str) -> str:
+    """Repeat assignments to `{0}` for every idle limit, so that one SET works on both servers.
 
-    MySQL would refuse MariaDB's variables, so they go into a kind of comment that only MariaDB runs. If
-    `assignments_for(limit)` returns `f"{limit} = 5"`, the result is:
+    MySQL would refuse MariaDB's variables, so they go into a kind of comment that only MariaDB runs:
 
         wait_timeout = 5 /*M! , idle_transaction_timeout = 5, idle_write_transaction_timeout = 5, ... */
     """
-    on_both = assignments_for("wait_timeout")
-    on_mariadb = ", ".join(assignments_for(limit) for limit in _MARIADB_LIMITS)
-    return f"{on_both} /*M! , {on_mariadb} */"
+    on_mariadb = ", ".join(map(assignments.format, _MARIADB_LIMITS))
+    return f"{assignments.format('wait_timeout')} /*M! , {on_mariadb} */"
 
 
 def _seconds(marks: Marks) -> int:
@@ -74,26 +71,16 @@ def _seconds(marks: Marks) -> int:
 
 def _shorten_limits(marks: Marks) -> str:
     """Return the assignments that save each limit in a user variable, and then set it."""
-
-    def shorten_limit(limit: str) -> str:
-        # A limit of MariaDB that stays 0 leaves the decision to the next one, and at last to `wait_timeout`.
-        stricter = f"CAST(LEAST(@@session.{limit}, {_seconds(marks)}) AS UNSIGNED)"
-        save = f"@ticketing_{limit} = @@session.{limit}"
-        return f"{save}, SESSION {limit} = {stricter if marks.by_default else _seconds(marks)}"
-
-    return _each_limit(shorten_limit)
+    # A limit of MariaDB that stays 0 leaves the decision to the next one, and at last to `wait_timeout`.
+    stricter = f"CAST(LEAST(@@session.{{0}}, {_seconds(marks)}) AS UNSIGNED)"
+    value = stricter if marks.by_default else str(_seconds(marks))
+    return _each_limit("@ticketing_{0} = @@session.{0}, SESSION {0} = " + value)
 
 
-def _restore_limit(limit: str) -> str:
-    """Return the assignments that give a limit its saved value, if it has one, and then forget that value."""
-    saved_or_current = f"COALESCE(@ticketing_{limit}, @@session.{limit})"
-    # A user variable that was never set counts as a string, and a limit accepts only an integer.
-    restore = f"SESSION {limit} = CAST({saved_or_current} AS UNSIGNED)"
-    forget = f"@ticketing_{limit} = NULL"
-    return f"{restore}, {forget}"
-
-
-RESTORE_WAIT_TIMEOUT = f"SET {_each_limit(_restore_limit)}"
+# A user variable that was never set counts as a string, and a limit accepts only an integer.
+RESTORE_WAIT_TIMEOUT = "SET " + _each_limit(
+    "SESSION {0} = CAST(COALESCE(@ticketing_{0}, @@session.{0}) AS UNSIGNED), @ticketing_{0} = NULL"
+)
 """Undoes `shorten_wait_timeout`, and changes nothing if that has not run."""
 
 
@@ -105,20 +92,16 @@ def is_open(execute: Execute, *, mariadb: bool, after_hooks: bool = False) -> bo
     # Only MariaDB has this variable, and only MariaDB runs this kind of comment.
     if mariadb and (begun := execute("SELECT COALESCE(/*M! @@in_transaction, */ NULL)", {})[0]) is not None:
         return bool(int(begun))
-    try:
-        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY if after_hooks else _FAIL_IF_OPEN}", {})
-    except Exception as error:
-        if _has_code(error, _UNKNOWN_VARIABLE) and not mariadb:
-            return is_open(execute, mariadb=True)
-        if not _has_code(error, _IN_TRANSACTION, _WRONG_VALUE):
-            raise
-        return True
-    return False
+    question = f"SET {_FAIL_IF_OPEN_OR_READ_ONLY if after_hooks else _FAIL_IF_OPEN}"
+    code = _failure(
+        execute, question, _IN_TRANSACTION, _WRONG_VALUE, *([] if mariadb else [_UNKNOWN_VARIABLE])
+    )
+    return is_open(execute, mariadb=True) if code == _UNKNOWN_VARIABLE else code is not None
 
 
 def is_disconnect(error: BaseException) -> bool:
     """Whether the connection is lost."""
-    return _has_code(error, _SERVER_GONE, _SERVER_LOST, _IDLE_TOO_LONG)
+    return _code(error) in (_SERVER_GONE, _SERVER_LOST, _IDLE_TOO_LONG)
 
 
 def shorten_wait_timeout(execute: Execute, marks: Marks) -> None:
@@ -131,139 +114,123 @@ def shorten_unless_open(execute: Execute, marks: Marks) -> bool:
 
     One statement does both, because a SET that fails changes none of its variables.
     """
-    try:
-        execute(f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_shorten_limits(marks)}", {})
-    except Exception as error:
-        if not _has_code(error, _IN_TRANSACTION, _WRONG_VALUE, _UNKNOWN_VARIABLE):
-            raise
-        return False
-    return True
+    both = f"SET {_FAIL_IF_OPEN_OR_READ_ONLY}, {_shorten_limits(marks)}"
+    return not _failure(execute, both, _IN_TRANSACTION, _WRONG_VALUE, _UNKNOWN_VARIABLE)
 
 
 def limit_idle_time(execute: Execute, marks: Marks) -> None:
     """Make MariaDB end this session's idle transactions. Raise `ValueError` on MySQL, which has no such setting."""
-    try:
-        execute(f"SET SESSION idle_transaction_timeout = {_seconds(marks)}", {})
-    except Exception as error:
-        if not _has_code(error, _UNKNOWN_VARIABLE):
-            raise
+    if _failure(execute, f"SET SESSION idle_transaction_timeout = {_seconds(marks)}", _UNKNOWN_VARIABLE):
         raise ValueError(
             "cannot apply idle_timeout: MySQL has no limit for idle transactions alone;"
             " omit it, and set wait_timeout on the connection instead"
-        ) from error
-
-
-def fence_fresh(execute: Execute, marks: Marks) -> None:
-    """Like `fence`, in a transaction that has no snapshot yet. It opens none, and a writer needs one statement."""
-    each, table, shared = marks.parameters(MYSQL), marks.table, marks.shared
-    statements = mark_statements(MYSQL, table, shared=shared)
-    try:
-        if not shared:
-            _advance(execute, marks)
-            return
-        for key, parameters in each.items():
-            with _in_turn(execute, table, parameters):
-                rows = [execute(statement, parameters) for statement in statements]
-            marks.require_current(key, rows[-1], raised=False)
-    except Exception as error:
-        if not _has_code(error, _RECORD_CHANGED):
-            raise
-        raise _changed_record(execute, statements[-1], marks) from error
-
-
-def _advance(execute: Execute, marks: Marks) -> None:
-    each, table = marks.parameters(MYSQL), marks.table
-    lock, read = mark_statements(MYSQL, table, shared=False)
-    keys = {f"key{index}": parameters["key"] for index, parameters in enumerate(each.values())}
-    rows = ", ".join(f"(UNHEX(:{name}), :token)" for name in keys)
-    try:
-        execute(_ADVANCE_OR_FAIL.format(table=table, rows=rows), {"token": marks.token, **keys})
-    except Exception as error:
-        if not _has_code(error, _OUT_OF_RANGE):
-            raise
-    else:
-        return
-    # Find the stale key. There may be none, because MariaDB's SIMULTANEOUS_ASSIGNMENT mode compares the old mark.
-    for key, parameters in each.items():
-        execute(lock, parameters)
-        execute(f"{MYSQL_RAISE.format(table)} AND token < :token", parameters)
-        marks.require_current(key, execute(read, parameters), raised=True)
+        )
 
 
 def fence(execute: Execute, marks: Marks) -> None:
     """Lock and check each mark. A writer also raises them."""
-    each, table, shared = marks.parameters(MYSQL), marks.table, marks.shared
-    statements = mark_statements(MYSQL, table, shared=shared)
-
-    def in_snapshot(key: str) -> int | None:
-        row = execute(MYSQL_SNAPSHOT.format(table), each[key])
-        return None if row is None else int(row[0])
-
+    rows = [_Row(execute, marks, key) for key in marks.keys]
     # These reads must not leave a snapshot of their own, which would precede the wait for the rows' locks. InnoDB
     # discards it at the rollback, if the transaction had touched no table before.
     execute("SAVEPOINT ticketing_probe", {})
-    seen = {key: in_snapshot(key) for key in each}
-    require_transaction(_roll_back_probe(execute))
-    current = {}
-    for key, parameters in each.items():
-        try:
-            # A reader that sees its own insert must not queue behind those that wait for that row.
-            with _in_turn(execute, table, parameters) if shared and seen[key] is None else nullcontext():
-                rows = [execute(statement, parameters) for statement in statements]
-        except Exception as error:
-            if not _has_code(error, _RECORD_CHANGED):
-                raise
-            raise _changed_record(execute, statements[-1], marks._replace(keys=[key])) from error
-        marks.require_current(key, rows[-1], raised=False)
-        current[key] = int(rows[-1][0])
-    for key, mark in current.items():
+    seen = {row: row.in_snapshot() for row in rows}
+    # Outside a transaction, the server forgets a savepoint immediately. Not every driver exposes the status flags.
+    require_transaction(not _failure(execute, "ROLLBACK TO SAVEPOINT ticketing_probe", _NO_SUCH_SAVEPOINT))
+    # A reader that sees its own insert must not queue behind those that wait for that row.
+    current = {row: row.lock(in_turn=marks.shared and seen[row] is None) for row in rows}
+    for row, mark in current.items():
         # A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
-        if mark != (seen[key] or 0) and mark != (in_snapshot(key) or 0):
-            raise _stale_snapshot(key, mark)
-        if mark < marks.token and not shared:
-            execute(MYSQL_RAISE.format(table), each[key])
+        if mark != (seen[row] or 0) and mark != (row.in_snapshot() or 0):
+            raise _stale_snapshot(row.key, mark)
+        row.raise_from(mark)
+
+
+def fence_fresh(execute: Execute, marks: Marks) -> None:
+    """Like `fence`, in a transaction that has no snapshot yet. It opens none, and a writer needs one statement."""
+    rows = [_Row(execute, marks, key) for key in marks.keys]
+    if not marks.shared:
+        keys = {f"key{index}": row.hex for index, row in enumerate(rows)}
+        values = ", ".join(f"(UNHEX(:{name}), :token)" for name in keys)
+        advance = _ADVANCE_OR_FAIL.format(table=marks.table, rows=values)
+        with _refusing_changed(marks, rows):
+            if not _failure(execute, advance, _OUT_OF_RANGE, token=marks.token, **keys):
+                return
+    # A writer finds its stale key here. It may have none, because SIMULTANEOUS_ASSIGNMENT mode compares the old mark.
+    for row in rows:
+        row.raise_from(row.lock(in_turn=marks.shared))
+
+
+class _Row:
+    """The statements on one key's mark."""
+
+    def __init__(self, execute: Execute, marks: Marks, key: str) -> None:
+        if len(key.encode()) > MYSQL_KEY_BYTES:
+            raise ValueError(f"the key is longer than {MYSQL_KEY_BYTES} bytes; pass ticket.key")
+        self._execute, self._marks, self.key = execute, marks, key
+        self.hex = key.encode().hex()  # The stored bytes must not depend on the connection's character set.
+        self.locking_read = _READ + (" LOCK IN SHARE MODE" if marks.shared else " FOR UPDATE")
+
+    def run(self, template: str) -> Any:
+        return self._execute(
+            template.format(self._marks.table), {"key": self.hex, "token": self._marks.token}
+        )
+
+    def in_snapshot(self) -> int | None:
+        found = self.run(_READ)
+        return None if found is None else int(found[0])
+
+    def lock(self, *, in_turn: bool) -> int:
+        """Lock and check the mark, and return it."""
+        with _refusing_changed(self._marks, [self]), self._turn() if in_turn else nullcontext():
+            self.run(_INSERT_AS_READER if self._marks.shared else _INSERT_AS_WRITER)
+            found = self.run(self.locking_read)
+        return self._marks.require_current(self.key, found, raised=False)
+
+    def raise_from(self, mark: int) -> None:
+        """Raise a writer's locked mark to its token."""
+        if mark < self._marks.token and not self._marks.shared:
+            self.run(_RAISE)
             # Without strict mode, a column that is too narrow stores a smaller value in silence.
-            marks.require_current(key, execute(statements[-1], each[key]), raised=True)
+            self._marks.require_current(self.key, self.run(self.locking_read), raised=True)
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        """Let one reader at a time insert the row, or wait for it.
+
+        If the row's first insert is rolled back, InnoDB gives each waiter a lock on the gap, and their inserts
+        deadlock. The row lock alone keeps the mark safe, so a reader that does not get its turn goes on.
+        """
+
+        def call(function: str) -> None:
+            # MariaDB Galera and Percona XtraDB Cluster may refuse named locks, each with its own code.
+            statement = f"SELECT {function}".format(self._marks.table)
+            _failure(self._execute, statement, _NOT_SUPPORTED, _UNKNOWN_ERROR, key=self.hex)
+
+        try:
+            call(f"GET_LOCK({_TURN}, @@innodb_lock_wait_timeout)")
+            yield
+        except BaseException:
+            with suppress(Exception):  # A lost connection has released it.
+                call(f"RELEASE_LOCK({_TURN})")
+            raise
+        call(f"RELEASE_LOCK({_TURN})")
 
 
 @contextmanager
-def _in_turn(execute: Execute, table: str, parameters: dict[str, object]) -> Iterator[None]:
-    """Let one reader at a time insert a key's row, or wait for it.
-
-    If the row's first insert is rolled back, InnoDB gives each waiter a lock on the gap, and their inserts deadlock.
-    The row lock alone keeps the mark safe, so a reader that does not get its turn goes on.
-    """
-    name = f"SHA2(CONCAT_WS(' ', DATABASE(), '{table}', :key), 256)"
-
-    def call(function: str) -> None:
-        try:
-            execute(f"SELECT {function}", parameters)
-        except Exception as error:
-            # MariaDB Galera and Percona XtraDB Cluster may refuse named locks, each with its own code.
-            if not _has_code(error, _NOT_SUPPORTED, _UNKNOWN_ERROR):
-                raise
-
-    try:
-        call(f"GET_LOCK({name}, @@innodb_lock_wait_timeout)")
-        yield
-    except BaseException:
-        with suppress(Exception):  # A lost connection has released it.
-            call(f"RELEASE_LOCK({name})")
-        raise
-    call(f"RELEASE_LOCK({name})")
-
-
-def _changed_record(execute: Execute, read: str, marks: Marks) -> StaleSnapshotError:
+def _refusing_changed(marks: Marks, rows: Sequence[_Row]) -> Iterator[None]:
     """With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
 
-    Return the error for the newest mark, or raise `StaleTokenError` if that is a later holder's.
+    Raise the error for the newest mark instead, which is a `StaleTokenError` if that is a later holder's.
     """
-    read = f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {read}"
-    mark, key = max(
-        (int((execute(read, each) or [0])[0]), key) for key, each in marks.parameters(MYSQL).items()
-    )
-    marks.require_current(key, [mark], raised=False)
-    return _stale_snapshot(key, mark)
+    try:
+        yield
+    except Exception as error:
+        if _code(error) != _RECORD_CHANGED:
+            raise
+        read = f"SET STATEMENT innodb_snapshot_isolation = OFF FOR {rows[0].locking_read}"
+        mark, key = max((int((row.run(read) or [0])[0]), row.key) for row in rows)
+        marks.require_current(key, [mark], raised=False)
+        raise _stale_snapshot(key, mark) from error
 
 
 def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
@@ -273,21 +240,18 @@ def _stale_snapshot(key: str, mark: int) -> StaleSnapshotError:
     )
 
 
-def _has_code(error: BaseException, *codes: int) -> bool:
-    """Whether the server's error has one of these codes, from a driver or wrapped by SQLAlchemy."""
-    cause = getattr(error, "orig", error)
-    return any(code in codes for code in (*cause.args[:1], getattr(cause, "errno", None)))
-
-
-def _roll_back_probe(execute: Execute) -> bool:
-    """Return whether a transaction is open. Outside one, the server forgets a savepoint immediately.
-
-    MySQL has no `@@in_transaction`, and not every driver exposes the status flags.
-    """
+def _failure(execute: Execute, statement: str, *expected: int, **parameters: object) -> object:
+    """Run a statement. Return the code if it fails with an expected one, and None if it succeeds."""
     try:
-        execute("ROLLBACK TO SAVEPOINT ticketing_probe", {})
+        execute(statement, parameters)
     except Exception as error:
-        if not _has_code(error, _NO_SUCH_SAVEPOINT):
+        if _code(error) not in expected:
             raise
-        return False
-    return True
+        return _code(error)
+    return None
+
+
+def _code(error: BaseException) -> object:
+    """Return the server's code for an error, from a driver or wrapped by SQLAlchemy."""
+    cause = getattr(error, "orig", error)
+    return getattr(cause, "errno", None) or next(iter(cause.args), None)

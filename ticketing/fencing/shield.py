@@ -1,7 +1,5 @@
 """Hold back a task's cancellation while the database changes the transaction's state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -3,12 +3,10 @@
 A driver is used only if the application has already imported it, so none is a dependency.
 """
 
-from __future__ import annotations
-
-from typing import Any
+from typing import Any, cast
 
 from ticketing.fencing.adapters._asyncpg import Asyncpg
-from ticketing.fencing.adapters._base import Adapter, AsyncAdapter, Options
+from ticketing.fencing.adapters._base import Adapter, Options
 from ticketing.fencing.adapters._django import Django
 from ticketing.fencing.adapters._mysql import MySql
 from ticketing.fencing.adapters._psycopg import AsyncPsycopg, Psycopg
@@ -52,7 +50,7 @@ def adapt(connection: Any, options: Options) -> Adapter:
     )
 
 
-def adapt_async(connection: Any, options: Options) -> AsyncAdapter:
+def adapt_async(connection: Any, options: Options) -> Adapter:
     """Return the adapter for an asyncio connection or session, or raise `TypeError`."""
     if is_a(connection, "asyncpg", "Connection") or is_a(connection, "asyncpg.pool", "PoolConnectionProxy"):
         return Asyncpg(connection, options)
@@ -61,7 +59,7 @@ def adapt_async(connection: Any, options: Options) -> AsyncAdapter:
     if is_a(connection, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         connection = connection()
     if is_a(connection, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession"):
-        return AsyncSqlAlchemy(connection, options)
+        return cast("Adapter", AsyncSqlAlchemy(connection, options))
     raise _unsupported(
         connection,
         "asyncpg, psycopg or SQLAlchemy; for blocking connections and Django use advance_mark"

@@ -3,28 +3,32 @@
 Closing the guard finds such a failure. Without the guard, `CheckedTransaction` does, through the private `_top_xact`.
 """
 
-from __future__ import annotations
-
 import re
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ticketing.fencing.adapters._base import Options
-from ticketing.fencing.adapters._postgres import AsyncPostgres
-from ticketing.fencing.adapters.drivers import LIBPQ_IDLE, LIBPQ_IN_TRANSACTION
+lazy from asyncpg import InterfaceError
+
+from ticketing.fencing.adapters._base import Adapter, Options
+from ticketing.fencing.adapters.drivers import Status, returns_row
 from ticketing.fencing.adapters.failures import Ending, require_idle
+from ticketing.fencing.marks import POSTGRESQL
 
 
-class Asyncpg(AsyncPostgres):
+class Asyncpg(Adapter):
+    dialect = POSTGRESQL
+    asynchronous = True
+
     def __init__(self, connection: Any, options: Options) -> None:
         super().__init__(connection, options)
         self._driver = getattr(connection, "_con", connection)  # A pool's proxy does not pass assignments on.
         self._transaction: Any = None
-        self._guard = options.commit_guard
 
     async def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
+        if not returns_row(statement):
+            await self.run_script(statement)  # This prepares nothing.
+            return ()
         numbers = {name: f"${number}" for number, name in enumerate(parameters, 1)}
         numbered = re.sub(r":(\w+)", lambda match: numbers[match[1]], statement)
         return list(await self.connection.fetch(numbered, *parameters.values()))
@@ -33,7 +37,10 @@ class Asyncpg(AsyncPostgres):
         return str(await self.connection.execute(script))
 
     async def _status(self) -> int:
-        return LIBPQ_IN_TRANSACTION if _in_transaction(self.connection) else LIBPQ_IDLE
+        return Status.IN_TRANSACTION if _in_transaction(self.connection) else Status.IDLE
+
+    async def _in_transaction(self) -> bool:
+        return _in_transaction(self.connection)
 
     async def begin(self) -> None:
         # Another task may have begun since the last check, or be waiting for the answer to its BEGIN.
@@ -43,12 +50,12 @@ class Asyncpg(AsyncPostgres):
         try:
             await transaction.start()
         except BaseException as error:
-            if isinstance(error, sys.modules["asyncpg"].InterfaceError):
+            if isinstance(error, InterfaceError):
                 self._driver._top_xact = None  # Nothing was sent, and another task's query may be running.
             else:
                 self._driver.terminate()  # The BEGIN may still arrive, and asyncpg would not roll it back.
             raise
-        self._transaction = transaction
+        self._transaction, self._guard = transaction, self.options.commit_guard
 
     async def prepare(self) -> None:
         await super().prepare()
@@ -59,17 +66,16 @@ class Asyncpg(AsyncPostgres):
         await self._transaction.commit()
         self.committed = True
 
-    async def abort(self) -> None:
+    async def _roll_back(self) -> None:
         if self._transaction is None or self.committed:
             return
-        try:
-            with suppress(sys.modules["asyncpg"].InterfaceError):  # It refuses after an attempt to commit.
-                await self._transaction.rollback()
-            if _in_transaction(self._driver):
-                await self._driver.execute("ROLLBACK")  # asyncpg first waits for a cancelled query to end.
-        except BaseException:
-            self._driver.terminate()
-            raise
+        with suppress(InterfaceError):  # It refuses after an attempt to commit.
+            await self._transaction.rollback()
+        if _in_transaction(self._driver):
+            await self._driver.execute("ROLLBACK")  # asyncpg first waits for a cancelled query to end.
+
+    def _close(self) -> None:
+        self._driver.terminate()
 
 
 class CheckedTransaction:
@@ -92,4 +98,4 @@ def _in_transaction(connection: Any) -> bool:
     except AttributeError:
         if not connection.is_closed():
             raise
-        raise sys.modules["asyncpg"].InterfaceError("connection is closed") from None
+        raise InterfaceError("connection is closed") from None

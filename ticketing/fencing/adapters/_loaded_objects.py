@@ -4,13 +4,16 @@ The reread expires each loaded attribute and loads it again at once, because asy
 A `state` is SQLAlchemy's `InstanceState` of an object, and `state.dict` holds its loaded values.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from copy import deepcopy
 from itertools import batched
 from typing import Any
+
+lazy from sqlalchemy import inspect, select, tuple_
+lazy from sqlalchemy.exc import InvalidRequestError
+lazy from sqlalchemy.orm.attributes import set_committed_value
+lazy from sqlalchemy.orm.exc import StaleDataError
 
 from ticketing.fencing.marks import POSTGRESQL
 
@@ -40,8 +43,6 @@ def refuse_old_values(session: Any, *, reread: bool) -> None:
 
 
 def _would_lose_filter(state: Any, collection: Any) -> bool:
-    from sqlalchemy import inspect
-
     for option in [each for load in state.load_options for each in getattr(load, "context", ())]:
         if collection in option.path.path[-2:]:
             return bool(getattr(option, "_extra_criteria", ())) and option.strategy != (("lazy", "joined"),)
@@ -111,15 +112,11 @@ class Reread:
 
 
 def _select(what: Any, mapper: Any, identities: Sequence[Any]) -> Any:
-    from sqlalchemy import select, tuple_
-
     return select(what).where(tuple_(*mapper.primary_key).in_(identities))
 
 
 def _loaded(session: Any) -> dict[Any, list[str]]:
     """Leave out the values of `with_expression`, which only their own query can compute."""
-    from sqlalchemy import inspect
-
     loaded = defaultdict(list)
     for state in map(inspect, session.identity_map.values()):
         for each in (*state.mapper.column_attrs, *state.mapper.relationships):
@@ -130,9 +127,6 @@ def _loaded(session: Any) -> dict[Any, list[str]]:
 
 def _refresh(session: Any, state: Any, missing: set[str]) -> None:
     """Load what the query for the class has not, such as a collection. The object of a deleted row keeps its key."""
-    from sqlalchemy.exc import InvalidRequestError
-    from sqlalchemy.orm.attributes import set_committed_value
-
     try:
         if missing:
             session.refresh(state.obj(), missing)
@@ -162,8 +156,6 @@ def _check_unflushed_changes(session: Any, state: Any) -> None:
 
 
 def _conflict(state: Any) -> Exception:
-    from sqlalchemy.orm.exc import StaleDataError
-
     return StaleDataError(
         f"cannot use {state.class_.__name__} {state.identity} in the fenced transaction: it differs from its row,"
         " which may have changed since the session loaded it; load it again, and make your change inside the block"

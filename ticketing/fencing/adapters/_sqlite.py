@@ -4,8 +4,6 @@ A commit in the body is found only afterwards. The method cannot be replaced, an
 displace the application's own, which cannot be read back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
@@ -20,27 +18,24 @@ class Sqlite(Adapter):
     def __init__(self, connection: Any, options: Options) -> None:
         super().__init__(connection, options)
         # In this mode sqlite3's methods keep a transaction open. In others they may do nothing.
-        self._implicit = getattr(connection, "autocommit", None) is False
+        self._implicit = connection.autocommit is False
         self._restores_level = False
 
-    def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
+    async def query(self, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
         with closing(self.connection.cursor()) as cursor:
             cursor.row_factory = None
             return list(cursor.execute(statement, parameters))
 
-    def start(self, marks: Marks) -> None:
+    async def start(self, marks: Marks) -> None:
         if not self.connection.in_transaction:
             self.execute("BEGIN", {})
-        self.fence(marks)
-        self._watch()
-        if self.connection.isolation_level is None and not isinstance(
-            getattr(self.connection, "autocommit", None), bool
-        ):
+        await self.fence(marks)
+        if self.connection.isolation_level is None and not isinstance(self.connection.autocommit, bool):
             # If the body ends the transaction, its next write must begin another, which the block rolls back.
             self._restores_level = True
             self.connection.isolation_level = ""
 
-    def commit(self) -> None:
+    async def commit(self) -> None:
         if self._implicit:
             self.connection.commit()
         else:
@@ -48,7 +43,7 @@ class Sqlite(Adapter):
         self.committed = True
         self._restore_level()
 
-    def _roll_back(self) -> None:
+    async def _roll_back(self) -> None:
         if self.connection.in_transaction:
             self.execute("ROLLBACK", {})
         if self._implicit:

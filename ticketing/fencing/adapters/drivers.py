@@ -1,23 +1,20 @@
 """Helpers for a driver's own connection, which may lie under Django or SQLAlchemy."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from enum import IntEnum
 from traceback import walk_tb
 from typing import Any
+
+lazy import psycopg
 
 from ticketing.fencing.adapters.failures import is_from_signal_handler
 from ticketing.fencing.marks import DIALECTS
 from ticketing.fencing.postgresql import WITNESS
-
-LIBPQ_IDLE = 0
-LIBPQ_ACTIVE = 1
-LIBPQ_IN_TRANSACTION = 2
 
 _CANCEL_S = 5.0
 """How long an interrupted query has to end before its connection is closed."""
@@ -29,6 +26,15 @@ _WITHOUT_IO = ("cursor", "escape", "escape_string", "literal", "get_autocommit",
 """The usual methods in which a connection does not talk to the server."""
 
 
+class Status(IntEnum):
+    """The status of PostgreSQL's transaction, as libpq numbers it."""
+
+    IDLE = 0
+    ACTIVE = 1
+    IN_TRANSACTION = 2
+    CLOSED = 4
+
+
 def is_a(value: object, module: str, *classes: str) -> bool:
     """Like `isinstance`, but without importing the module."""
     kinds = tuple(getattr(sys.modules.get(module), name, ()) for name in classes)
@@ -36,19 +42,13 @@ def is_a(value: object, module: str, *classes: str) -> bool:
     return isinstance(value, kinds) or issubclass(value.__class__, kinds)
 
 
-def libpq_status(connection: Any) -> int:
-    """Return the transaction status of a psycopg or psycopg2 connection."""
+def libpq_status(connection: Any) -> int | None:
+    """Return the `Status` of a psycopg or psycopg2 connection, and None for another driver."""
     if is_a(connection, "psycopg", "Connection") and connection.pgconn.pipeline_status:
         # libpq updates the transaction status only at a sync point, which a nested pipeline sends.
         with connection.pipeline():
             pass
-    return int(connection.info.transaction_status)
-
-
-def has_libpq(connection: Any) -> bool:
-    """Whether this is a connection of psycopg or psycopg2."""
-    is_psycopg2 = is_a(connection, "psycopg2.extensions", "connection")
-    return is_psycopg2 or is_a(connection, "psycopg", "BaseConnection")
+    return connection.info.transaction_status if hasattr(connection, "info") else None
 
 
 def psycopg2_has_begun(connection: Any) -> bool:
@@ -59,7 +59,7 @@ def psycopg2_has_begun(connection: Any) -> bool:
 
 def witness(connection: Any) -> object:
     """Return the value of `WITNESS` that the server has last reported, or None. This sends nothing."""
-    if has_libpq(connection):
+    if hasattr(connection, "info"):
         return connection.info.parameter_status(WITNESS)
     return getattr(connection.get_settings(), WITNESS, None) if hasattr(connection, "get_settings") else None
 
@@ -100,7 +100,7 @@ def stop_query(connection: Any, handled: BaseException | None) -> None:
 
     `handled` is the exception that the application was already handling when the block began.
     """
-    if is_a(connection, "psycopg", "Connection") and connection.pgconn.transaction_status == LIBPQ_ACTIVE:
+    if is_a(connection, "psycopg", "Connection") and connection.pgconn.transaction_status == Status.ACTIVE:
         _cancel(connection)
     elif (
         connection is not None
@@ -155,10 +155,8 @@ def _cancel(connection: Any) -> None:
 
     psycopg does this itself only for Ctrl-C. If the query does not end, this closes the connection.
     """
-    from psycopg import Error
-
     libpq, deadline = connection.pgconn, time.monotonic() + _CANCEL_S
-    with suppress(Error):
+    with suppress(psycopg.Error):
         connection.cancel_safe(timeout=_CANCEL_S)
         if libpq.pipeline_status:
             return  # The pipeline reads its own results.
@@ -169,21 +167,3 @@ def _cancel(connection: Any) -> None:
             elif libpq.get_result() is None:
                 return
     libpq.finish()
-
-
-class Override:
-    """Replaces attributes of one object during a block."""
-
-    def __init__(self, connection: Any, **methods: object) -> None:
-        self._attributes, self._methods = vars(connection), methods
-        self._own = {name: self._attributes[name] for name in methods if name in self._attributes}
-
-    def install(self) -> None:
-        """Put the replacements in place."""
-        self._attributes.update(self._methods)
-
-    def remove(self) -> None:
-        """Undo `install`. This can be repeated."""
-        for name in self._methods:
-            self._attributes.pop(name, None)
-        self._attributes.update(self._own)
