@@ -2,12 +2,14 @@
 
 import math
 import tracemalloc
-from itertools import dropwhile
+from itertools import batched, dropwhile
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
-from ticketing.admin.usage import figures, groups
+from ticketing.admin.history_export import merge_pages
+from ticketing.admin.usage import figures, groups, reading
 from ticketing.admin.usage.figures import (
     CannotReplayError,
     Distribution,
@@ -19,7 +21,7 @@ from ticketing.admin.usage.figures import (
 from ticketing.admin.usage.groups import Chunk, Groups
 from ticketing.console.text import ASCII, UNICODE, plain
 from ticketing.console.usage_picture import picture
-from ticketing.reports.models import HistoryEvent, Use
+from ticketing.reports.models import Ends, HistoryEvent, UsagePage, Use
 
 
 def calls_of(seed):
@@ -136,6 +138,26 @@ def test_groups_keep_every_row_in_order_through_their_file(monkeypatch, by_token
         expected = [use for use in uses if (use.token_name or "" if by_token else use.key) == name]
         assert [use for chunk in each for use in chunk.uses] == expected
     assert sum(calls for chunk in chunks["" if by_token else "a"] for _, calls in chunk.gave_up) == 50
+
+
+@pytest.mark.parametrize("lacking", [None, 0, 2])
+async def test_indexed_pages_merge_although_each_node_cuts_them_elsewhere(lacking):
+    kinds = (("web", 1, False, 1), (None, 8, False, 3))
+    uses = [Use(n, "k", kinds[n % 2][0], 10 * n, 11 * n, True, n, *kinds[n % 2][1:]) for n in range(1, 30)]
+
+    async def pages(node):
+        own = [use.token for use in uses if node != lacking or use.token % 4]
+        for tokens in batched(own, 3 + 2 * node, strict=False):
+            kind = tuple((n + node) % 2 for n in tokens)
+            ends = Ends(
+                "k", tokens, tuple(10 * n for n in tokens), tokens, tokens, kind, kinds[:: (-1) ** node]
+            )
+            page = UsagePage(ends=ends, next=None if tokens[-1] == own[-1] else str(tokens[-1]))
+            yield page, reading.uses_of(page, "")
+
+    client, found = SimpleNamespace(access=SimpleNamespace(nodes=list(zip("abc", range(3), strict=True)))), []
+    await merge_pages(client, pages, reading._merged, found.extend)
+    assert found == uses
 
 
 def test_memory_grows_far_slower_than_the_keys(monkeypatch):

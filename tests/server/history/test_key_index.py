@@ -161,12 +161,12 @@ def test_an_end_without_a_wait_is_read_with_its_running_entry(store):
 
 def test_a_busy_key_needs_only_the_blocks_from_before_it_was_busy(store, monkeypatch):
     write_busy(store, 0, 25)
-    assert blocks_read(monkeypatch, store, Search(b"busy")) == 3
+    assert blocks_read(monkeypatch, store, Search(b"busy")) == 2
     store.stop()
-    assert blocks_read(monkeypatch, store, Search(b"busy")) == 3
+    assert blocks_read(monkeypatch, store, Search(b"busy")) == 2
     write_busy(store, 25, 40)
     store.close()  # A crash loses the open run, which has the last five blocks.
-    assert blocks_read(monkeypatch, store, Search(b"busy")) == 3 + 3 + 5
+    assert blocks_read(monkeypatch, store, Search(b"busy")) == 2 + 2 + 5
     assert store._open().db.rows(["CAST(key AS TEXT)"], "key_runs GROUP BY key") == [["busy"]]
 
 
@@ -182,7 +182,7 @@ def test_long_weighted_holds_are_indexed_although_their_blocks_are_merged(store,
     store.write([batch_of(first, first + 20, running=grants)], at(first + 20))
     for number, held in enumerate(reversed(grants), first + 20):
         store.write([batch_of(number, number + 1, [release(held, number)])], at(number + 1))
-    assert blocks_read(monkeypatch, store, Search(b"gpu")) == 3 + 1  # The last has running entries.
+    assert blocks_read(monkeypatch, store, Search(b"gpu")) == 2 + 1  # The last has running entries.
     last = paged(store, Search(b"gpu"))[-1]
     assert (last.token_name, last.waited_ms, last.limit, last.weight) == ("team", 7, 8, 3)
 

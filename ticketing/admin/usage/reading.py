@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from itertools import repeat
-from operator import add, attrgetter
+from operator import add, attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -57,7 +58,7 @@ async def read_usage(
     def add_uses(uses: list[Use]) -> None:
         nonlocal rows, newest_ms
         groups.add_uses(uses)
-        rows, newest_ms = rows + len(uses), max(newest_ms, *map(attrgetter("last_ms"), uses))
+        rows, newest_ms = rows + len(uses), max([newest_ms] + [use.last_ms for use in uses])
         on_progress(rows, uses[-1].granted_ms)
 
     def add_gave_up(events: list[HistoryEvent]) -> None:
@@ -81,7 +82,7 @@ async def read_usage(
 
 async def _pages(
     client: AdminClient, address: str, query: Mapping[str, Any], now_ms: int
-) -> AsyncGenerator[tuple[Page, Iterable[Use]]]:
+) -> AsyncGenerator[tuple[Page, Sequence[Use]]]:
     try:
         async with aclosing(pages_of(client, address, "/v1/history/usage", UsagePage, query)) as pages:
             async for page in pages:
@@ -95,22 +96,46 @@ async def _pages(
                 yield old_page, [_use_of(grant, old_page, now_ms) for grant in old_page.grants]
 
 
+@dataclass(frozen=True)
+class _Columns(Sequence[Use]):
+    """A key's indexed ends. The nodes' copies are compared in this form, so only one of them becomes objects."""
+
+    key: str
+    columns: list[Sequence[Any]]
+    """The fencing tokens, starts, holds, waits and `Ends.kinds`."""
+
+    def __len__(self) -> int:
+        return len(self.columns[0])
+
+    def __getitem__(self, at: Any) -> Any:
+        if isinstance(at, slice):
+            return _Columns(self.key, [column[at] for column in self.columns])
+        return next(iter(_Columns(self.key, [(column[at],) for column in self.columns])))
+
+    def __iter__(self) -> Iterator[Use]:
+        tokens, granted_ms, held_ms, waited_ms, kinds = self.columns
+        is_uniform = bool(kinds) and kinds.count(kinds[0]) == len(kinds)
+        names, *permits = (
+            repeat(kinds[0][at]) if is_uniform else map(itemgetter(at), kinds) for at in range(4)
+        )
+        times = granted_ms, map(add, granted_ms, held_ms, strict=True)
+        return map(
+            Use, tokens, repeat(self.key), names, *times, repeat(True), waited_ms, *permits, strict=False
+        )
+
+
 def uses_of(page: UsagePage, address: str) -> Sequence[Use]:
     """Return all uses of a node's page, in the order of their fencing tokens. Raises `AdminError`."""
-    ends, size = page.ends, len(page.ends.tokens)
-    if not size:
+    ends = page.ends
+    if not ends.tokens:
         return page.uses
-    try:
-        names, limits, shared, weights = (
-            repeat(column[0], size) if len(set(column)) == 1 else map(column.__getitem__, ends.kind)
-            for column in zip(*ends.kinds, strict=True)
-        )
-        times = ends.granted_ms, map(add, ends.granted_ms, ends.held_ms, strict=True)
-        columns = (ends.tokens, repeat(ends.key, size), names, *times, repeat(True, size), ends.waited_ms)
-        uses = list(map(Use, *columns, limits, shared, weights, strict=True))
-    except ValueError, IndexError:
+    columns: list[Sequence[Any]] = [ends.tokens, ends.granted_ms, ends.held_ms, ends.waited_ms]
+    numbers = set(ends.kind)
+    if len({*map(len, columns), len(ends.kind)}) > 1 or not numbers <= set(range(len(ends.kinds))):
         hint = "check that the node runs the same version as this command"
-        raise AdminError("no_history", "its page has incomplete columns", hint, address=address) from None
+        raise AdminError("no_history", "its page has incomplete columns", hint, address=address)
+    kinds = [ends.kinds[each] for each in ends.kind]
+    uses = _Columns(ends.key, [*columns, kinds])
     return sorted([*uses, *page.uses], key=attrgetter("token")) if page.uses else uses
 
 
@@ -130,11 +155,12 @@ def _use_of(grant: Grant, page: GrantPage, now_ms: int) -> Use:
     )
 
 
-def _merged(records: list[list[Use]]) -> list[Use]:
+def _merged(records: list[Sequence[Use]]) -> list[Use]:
     """Keep one copy of each grant, with all that any node knows of it."""
     first, *others = [uses for uses in records if uses] or [[]]
-    if all(uses == first for uses in others):
-        return first
+    found = list(first)
+    if all(uses == first or list(uses) == found for uses in others):
+        return found
     merged: dict[tuple[int, str], Use] = {}
     for uses in records:
         for use in uses:

@@ -102,8 +102,6 @@ class _Round:
     granted_ms: int = TIME_LIMIT_MS
     sampled_once: set[bytes] = field(default_factory=set)
     sampled_twice: set[bytes] = field(default_factory=set)
-    busy: list[bytes] = field(default_factory=list)
-    """The keys that await their first run."""
     kinds: Kinds = field(default_factory=dict)
 
 
@@ -118,33 +116,30 @@ class KeyIndex:
 
     # --- writing
 
-    def add(self, draft: Draft) -> None:
-        """Take in a new block of ends. Call `advance` once it is in the file."""
+    def add(self, draft: Draft, block: int) -> None:
+        """Take in the ends of a new block with this id. Call `advance` once it is in the file."""
         now, keys = self._round, draft.single_keys()
         now.ends += len(keys)
         now.first_ms, now.last_ms = min(now.first_ms, draft.first_ms), max(now.last_ms, draft.last_ms)
         now.last_token = max(now.last_token, draft.last_token)
         now.granted_ms = min(now.granted_ms, draft.granted_ms)
-        if self._open:
-            add_ends(self._open, draft, now.kinds)
         sample = set(keys[self._draw.randrange(SAMPLE_STEP) :: SAMPLE_STEP]).difference(self._open)
-        now.busy += sorted(sample & now.sampled_twice)
+        # The busiest keys reach their third sample first, so they get the room.
+        for key in sorted(sample & now.sampled_twice)[: KEYS_MAX - len(self._open)]:
+            self._open[key] = OpenRun(block)
         now.sampled_twice |= sample & now.sampled_once
         now.sampled_once |= sample
+        if self._open:
+            add_ends(self._open, draft, now.kinds)
 
     def advance(self, last_block: int) -> None:
-        """Store the runs that are due, and begin those of new busy keys. `last_block` is the file's highest id."""
+        """Store the runs that are due. `last_block` is the file's highest id."""
         now = self._round
         if now.ends >= ROUND_ENDS:
             self.end_round(last_block)
-            return
-        if now.ends - now.checked_ends >= RUN_FULL:
+        elif now.ends - now.checked_ends >= RUN_FULL:
             now.checked_ends = now.ends
             self._store([key for key, run in self._open.items() if run.size >= RUN_FULL], last_block)
-        # The busiest keys reach their third sample first, so they get the room.
-        for key in list(dict.fromkeys(now.busy))[: KEYS_MAX - len(self._open)]:
-            self._open[key] = OpenRun(last_block + 1)
-        now.busy.clear()
 
     def end_round(self, last_block: int) -> None:
         """Store the open runs, within a transaction, and keep the busiest keys."""
