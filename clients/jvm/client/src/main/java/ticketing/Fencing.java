@@ -228,10 +228,9 @@ public final class Fencing {
    *     commit
    */
   public void advance(Connection connection, Ticket ticket) throws SQLException {
-    if (dialectInTransaction(connection) == Dialect.POSTGRESQL) {
-      advanceOnPostgres(connection, ticket, false);
+    if (!(sessionInTransaction(connection) instanceof MySqlSession session)) {
+      new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, false).advance(connection, ticket);
     } else if (idleMs <= 0) {
-      MySqlSession session = new MySqlSession(connection);
       mySqlMarks(session, ticket).advance(session.inTransaction());
     } else {
       throw cannotLimitIdleTime(
@@ -242,15 +241,16 @@ public final class Fencing {
   /** Does all that lies between the begin and the work. */
   FencedTransaction.EarlyCommit prepare(
       Connection connection, Ticket ticket, Transaction transaction) throws SQLException {
-    if (dialectInTransaction(connection) == Dialect.POSTGRESQL) {
-      long id = advanceOnPostgres(connection, ticket, true);
+    if (!(sessionInTransaction(connection) instanceof MySqlSession session)) {
+      long id =
+          new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, true)
+              .advance(connection, ticket);
       transaction.rereadLoadedObjects();
       return failure ->
           new PostgresSession(connection).hasCommitted(id)
               ? FencedTransaction.committedEarly(failure)
               : null;
     }
-    MySqlSession session = new MySqlSession(connection);
     if (idleMs != 0) {
       if (!transaction.resetConnectionWith(session::restoreIdleTime)) {
         throw cannotLimitIdleTime(
@@ -283,26 +283,18 @@ public final class Fencing {
             + ", or use withoutIdleTimeout() and set wait_timeout on the connection yourself");
   }
 
-  private static Dialect dialectInTransaction(Connection connection) throws SQLException {
+  private static SqlSession sessionInTransaction(Connection connection) throws SQLException {
     if (connection.getAutoCommit()) {
       throw new InvalidInputException(
           "connection",
           "in autocommit mode",
           "in a transaction, or the mark would not protect your write");
     }
-    return Dialect.of(connection);
+    return SqlSession.of(connection);
   }
 
   private MySqlMarks mySqlMarks(MySqlSession session, Ticket ticket) {
     return new MySqlMarks(session, table, markKeys(ticket), ticket.token(), ticket.isShared());
-  }
-
-  private long advanceOnPostgres(Connection connection, Ticket ticket, boolean oneTicket)
-      throws SQLException {
-    PostgresMarks marks = new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, oneTicket);
-    return ticket.isShared()
-        ? marks.check(connection, ticket.key(), ticket.token())
-        : marks.raise(connection, markKeys(ticket), ticket.token(), ticket.slots().isEmpty());
   }
 
   /**
@@ -319,16 +311,11 @@ public final class Fencing {
   }
 
   static void requireIntact(Connection connection, boolean lastCheck) throws SQLException {
-    PostgresSession postgres = new PostgresSession(connection);
-    if (postgres.isKnownIntact()) {
-      return;
-    }
-    MySqlSession mysql = new MySqlSession(connection);
-    boolean onMySql = Dialect.of(connection) == Dialect.MYSQL;
-    if (onMySql ? mysql.hasEnded() : postgres.hasEnded()) {
+    SqlSession session = SqlSession.of(connection);
+    if (session.hasEnded()) {
       throw FencedTransaction.endedEarly(null);
     }
-    if (onMySql && !lastCheck) {
+    if (!lastCheck && session instanceof MySqlSession mysql) {
       mysql.setSavepoint();
     }
   }

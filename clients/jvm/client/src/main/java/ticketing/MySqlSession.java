@@ -7,7 +7,7 @@ import java.util.function.UnaryOperator;
 import org.jspecify.annotations.Nullable;
 
 /** Asks MySQL or MariaDB about a connection's transaction, and limits its idle time. */
-record MySqlSession(Connection connection) {
+record MySqlSession(Connection connection) implements SqlSession {
   private static final int NO_SUCH_SAVEPOINT = 1305;
   private static final int IN_TRANSACTION = 1568;
 
@@ -38,7 +38,8 @@ record MySqlSession(Connection connection) {
   }
 
   /** Also releases the savepoint. */
-  boolean hasEnded() throws SQLException {
+  @Override
+  public boolean hasEnded() throws SQLException {
     return fails("RELEASE SAVEPOINT ticketing_fenced", NO_SUCH_SAVEPOINT);
   }
 

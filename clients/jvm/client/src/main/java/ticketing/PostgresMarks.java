@@ -6,6 +6,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.Collections;
 import java.util.List;
+import java.util.stream.Stream;
 
 /**
  * The statements on one table of marks. The driver sends the first one together with BEGIN.
@@ -58,56 +59,39 @@ record PostgresMarks(String table, long idleMs, boolean chosen, boolean oneTicke
   private static final String READER_AGAIN =
       "SELECT COALESCE((SELECT token FROM {table} WHERE key = {key} FOR SHARE), 0)";
 
-  /**
-   * Raises a writer's marks, in the order of the keys. Returns the transaction's id.
-   *
-   * @param hasReaders false for slots, whose thousands of advisory locks would fill the lock table
-   */
-  long raise(Connection connection, List<String> keys, long token, boolean hasReaders)
-      throws SQLException {
+  /** Raises a writer's marks, or keeps writers from a reader's. Returns the transaction's id. */
+  long advance(Connection connection, Ticket ticket) throws SQLException {
+    // A slot has no readers, and thousands of advisory locks would fill the lock table.
+    String writer = WRITER.replace("{filter}", ticket.slots().isEmpty() ? AWAIT_READERS : "true");
+    return run(connection, ticket.isShared() ? READER : writer, ticket);
+  }
+
+  private long run(Connection connection, String template, Ticket ticket) throws SQLException {
+    List<String> keys = Fencing.markKeys(ticket);
     String values = String.join(", ", Collections.nCopies(keys.size(), "({key})"));
-    String template =
-        WRITER.replace("{keys}", values).replace("{filter}", hasReaders ? AWAIT_READERS : "true");
-    try (PreparedStatement statement = connection.prepareStatement(sql(template))) {
-      statement.setLong(1, token);
-      for (int index = 0; index < keys.size(); index++) {
-        statement.setString(index + 2, keys.get(index));
+    String sql = sql(template.replace("{keys}", values));
+    // A reader repeats its only key. A writer has its token, and then each key.
+    List<?> parameters =
+        ticket.isShared()
+            ? sql.chars().filter(each -> each == '?').mapToObj(_ -> ticket.key()).toList()
+            : Stream.concat(Stream.of(ticket.token()), keys.stream()).toList();
+    try (PreparedStatement statement = connection.prepareStatement(sql)) {
+      for (int index = 0; index < parameters.size(); index++) {
+        statement.setObject(index + 1, parameters.get(index));
       }
       try (ResultSet rows = statement.executeQuery()) {
         for (String key : keys) {
           if (!rows.next()) { // A trigger or a rule has dropped the write.
-            throw new StaleTokenException(key, token, 0);
+            throw new StaleTokenException(key, ticket.token(), 0);
           }
           long mark = rows.getLong(1);
-          if (mark != token) {
-            throw new StaleTokenException(key, token, mark);
+          if (ticket.isShared() && rows.wasNull()) {
+            // Only a new snapshot shows a row that was inserted meanwhile.
+            return run(connection, READER_AGAIN, ticket);
           }
-        }
-        return rows.getLong(2);
-      }
-    }
-  }
-
-  /** Checks a reader's mark, and keeps writers from it. Returns the transaction's id. */
-  long check(Connection connection, String key, long token) throws SQLException {
-    return check(connection, READER, key, token);
-  }
-
-  private long check(Connection connection, String template, String key, long token)
-      throws SQLException {
-    String sql = sql(template);
-    long parameters = sql.chars().filter(each -> each == '?').count();
-    try (PreparedStatement statement = connection.prepareStatement(sql)) {
-      for (int index = 1; index <= parameters; index++) {
-        statement.setString(index, key);
-      }
-      try (ResultSet rows = statement.executeQuery()) {
-        // Only a new snapshot shows a row that was inserted meanwhile.
-        if (rows.next() && rows.getObject(1) == null) {
-          return check(connection, READER_AGAIN, key, token);
-        }
-        if (rows.getLong(1) > token) {
-          throw new StaleTokenException(key, token, rows.getLong(1));
+          if (ticket.isShared() ? mark > ticket.token() : mark != ticket.token()) {
+            throw new StaleTokenException(key, ticket.token(), mark);
+          }
         }
         return rows.getLong(2);
       }

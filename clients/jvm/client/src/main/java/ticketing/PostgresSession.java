@@ -8,7 +8,7 @@ import java.sql.Statement;
 import org.jspecify.annotations.Nullable;
 
 /** Asks PostgreSQL whether a connection's fenced transaction has lasted. */
-record PostgresSession(Connection connection) {
+record PostgresSession(Connection connection) implements SqlSession {
   /**
    * The marks' statement switches this on for its transaction, where it has no effect. PostgreSQL
    * 14 and later tell the driver when it reverts.
@@ -19,14 +19,11 @@ record PostgresSession(Connection connection) {
   private static final @Nullable Method STATE = find("getTransactionState");
   private static final @Nullable Method SETTING = find("getParameterStatus", String.class);
 
-  /** Whether the driver knows, without a round trip, that the transaction can commit. */
-  boolean isKnownIntact() {
-    return "OPEN".equals(ask(STATE)) && "on".equals(ask(SETTING, WITNESS));
-  }
-
-  /** Asks the server, which fails if an error has aborted the transaction. */
-  boolean hasEnded() throws SQLException {
-    return !"on".equals(read("current_setting('" + WITNESS + "')"));
+  /** This takes no round trip if the driver knows that the transaction can commit. */
+  @Override
+  public boolean hasEnded() throws SQLException {
+    boolean intact = "OPEN".equals(ask(STATE)) && "on".equals(ask(SETTING, WITNESS));
+    return !intact && !"on".equals(read("current_setting('" + WITNESS + "')"));
   }
 
   /** Whether a transaction with this id has committed. This may roll the current one back. */
