@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import sub
-from typing import Any, Final
+from typing import Any
 
 from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.protocol.fields import SHARED
 
 Columns = list[Sequence[Any]]
 """One sequence for each field of `Entry`."""
-_NEVER_MS: Final = 1 << 60
 
 
 class Draft:
@@ -34,16 +33,18 @@ class Draft:
         self.end_steps: list[int] = []
         self.next_steps: list[int] = []
         # The bounds for the block's `Summary`.
-        self.last_token = self.next_token = self.last_ms = 0
-        self.granted_ms = self.first_ms = _NEVER_MS
+        self.last_token = self.next_token = self.granted_ms = self.first_ms = self.last_ms = 0
         self._previous = 0, 0, 0, 0
 
     def add(self, ends: list[Ended]) -> None:
-        """Add grants, each until its `wall_ms`. The loop makes no call for a plain lock, to be fast in both builds."""
+        """Add at least one grant, each until its `wall_ms`. The loop seldom calls, to be fast in both builds."""
         keys, labels, leases, waits = self.keys, self.labels, self.leases, self.waits
         token_steps, start_steps, end_steps = self.token_steps, self.start_steps, self.end_steps
         next_steps, last_token = self.next_steps, self.last_token
         token, start_ms, end_ms, next_token = self._previous
+        if not keys:
+            self.granted_ms = ends[0].held.granted_wall_ms
+            self.first_ms = max(self.granted_ms, ends[0].wall_ms)
         self.details += [None] * len(ends)
         self.limits += [0] * len(ends)
         for end in ends:
@@ -60,21 +61,31 @@ class Draft:
             token = held.token
             if token > last_token:
                 last_token = token
-            start_steps.append(held.granted_wall_ms - start_ms)
-            start_ms = held.granted_wall_ms
-            if start_ms < self.granted_ms:
-                self.granted_ms = start_ms
+            # Neighbours usually came in one log entry, so they share the next three values.
+            if held.granted_wall_ms == start_ms:
+                start_steps.append(0)
+            else:
+                start_steps.append(held.granted_wall_ms - start_ms)
+                start_ms = held.granted_wall_ms
+                if start_ms < self.granted_ms:
+                    self.granted_ms = start_ms
             until_ms = end.wall_ms if end.wall_ms > start_ms else start_ms  # noqa: FURB136
-            end_steps.append(until_ms - end_ms)
-            end_ms = until_ms
-            if end_ms < self.first_ms:
-                self.first_ms = end_ms
-            if end_ms > self.last_ms:
-                self.last_ms = end_ms
-            next_steps.append(end.next_token - next_token)
-            next_token = end.next_token
-            if next_token > self.next_token:
-                self.next_token = next_token
+            if until_ms == end_ms:
+                end_steps.append(0)
+            else:
+                end_steps.append(until_ms - end_ms)
+                end_ms = until_ms
+                if end_ms < self.first_ms:
+                    self.first_ms = end_ms
+                if end_ms > self.last_ms:
+                    self.last_ms = end_ms
+            if end.next_token == next_token:
+                next_steps.append(0)
+            else:
+                next_steps.append(end.next_token - next_token)
+                next_token = end.next_token
+                if next_token > self.next_token:
+                    self.next_token = next_token
         self._previous, self.last_token = (token, start_ms, end_ms, next_token), last_token
 
     def single_keys(self) -> list[bytes]:

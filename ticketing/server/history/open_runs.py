@@ -33,7 +33,7 @@ class OpenRun:
         self.from_block = from_block
         self.stored = stored
         """The key's ends in the earlier runs of this round."""
-        self.size = 0
+        self._framed = 0
         self.first_token = TOKEN_LIMIT
         self.values: list[int] = []
         """The fields of the ends that are in no frame, end by end."""
@@ -41,6 +41,11 @@ class OpenRun:
         """Those of the previous end."""
         self._frames: list[bytes] = []
         self._kinds: set[int] = set()
+
+    @property
+    def size(self) -> int:
+        """The number of ends."""
+        return self._framed + len(self.values) // FIELDS
 
     def end_frame(self) -> None:
         """Encode the `values`, of which there must be some."""
@@ -51,6 +56,7 @@ class OpenRun:
             first = column[0]
             repeats = first == column[-1] and column.count(first) == len(column)
             columns.append([first] if repeats else column)
+        self._framed += len(columns[0])
         self._kinds.update(columns[-1])
         self._frames.append(_encode(columns))
 
@@ -95,7 +101,6 @@ def add_ends(runs: dict[bytes, OpenRun], draft: Draft, kinds: Kinds) -> None:
         run.start_ms = start_ms
         if token < run.first_token:
             run.first_token = token
-        run.size += 1
         if len(values) >= _FRAME_VALUES:
             run.end_frame()
 
