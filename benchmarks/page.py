@@ -21,6 +21,7 @@ from benchmarks.figure import (
     with_range,
 )
 from benchmarks.native.plan import LANGUAGES, SPEED
+from benchmarks.operations import tables as operations
 from benchmarks.replicated import tables as replicated
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
@@ -33,6 +34,7 @@ PAGES = (
     "benchmarks/tables/README.md",
     "benchmarks/tables/details.md",
     "benchmarks/tables/libraries.md",
+    "benchmarks/tables/operations.md",
     "benchmarks/tables/replicated.md",
     "benchmarks/tables/rush.md",
     "benchmarks/tables/sale.md",
@@ -125,7 +127,7 @@ def conditions(results: Results) -> str:
 def durations(results: Results) -> str:
     rows = [
         [f"`{part}`", str(len({run["round"] for run in runs})), f"{seconds:g}"]
-        for kind in ("replicated", "sales", "rushes", "runs")
+        for kind in ("replicated", "sales", "rushes", "runs", "operations")
         for (part, seconds), runs in results.grouped(kind, "part", "seconds").items()
     ]
     return markdown(["Part", "Rounds", "Measured seconds per round"], rows)
@@ -151,6 +153,8 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "sizing-run": lambda results: measured_on(results, "sizing", "permit_sizing"),
     "startup": lambda results: figures(results, "startup"),
     SPEED: partial(throughput, part=SPEED),
+    "operations": operations.table,
+    "operations-run": lambda results: measured_on(results, "operations"),
     **rush.BY_PART,
     "rush-side-effects": rush.side_effects,
     "chart": partial(chart.link, path=f"../../{chart.FILE}"),

@@ -34,6 +34,8 @@ from benchmarks import (
 from benchmarks.figure import NOT_MEASURED, print_figures
 from benchmarks.native import measure
 from benchmarks.native.plan import LANGUAGES, SPEED
+from benchmarks.operations import measure as operations
+from benchmarks.operations import plan as operations_plan
 from benchmarks.replicated import measure as replicated
 from benchmarks.replicated import plan as replicated_plan
 from benchmarks.results import FILE, Results
@@ -86,6 +88,11 @@ IN_ROUNDS = {
     failover.PART: Part(lambda results, trials, _: failover.run(results, trials), [require_root], rounds=5),
     capacity.PART: Part(capacity.run, [capacity.require_compiled_build], capacity.ROUNDS),
     SPEED: Part(measure.speed, (peers.install, *(language.build for language in LANGUAGES))),
+    operations_plan.PART: Part(
+        operations.run,
+        (capacity.require_compiled_build, *operations_plan.WORKERS.values()),
+        seconds=operations_plan.SECONDS,
+    ),
 }
 FIGURES = {
     "sizing": sizing.figures,

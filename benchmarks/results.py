@@ -17,7 +17,18 @@ from benchmarks.systems.processes import PROJECT
 from benchmarks.systems.system import first_line
 
 FILE = Path("benchmarks/tables/results.json")
-KINDS = ("runs", "conditions", "failovers", "figures", "rushes", "sales", "pauses", "replicated", "gaps")
+KINDS = (
+    "runs",
+    "conditions",
+    "failovers",
+    "figures",
+    "rushes",
+    "sales",
+    "pauses",
+    "replicated",
+    "gaps",
+    "operations",
+)
 
 
 class Results:

@@ -15,12 +15,14 @@ from benchmarks.systems.system import LEASE_S, System
 CALLERS = 64
 
 
-def start(client: str, program: Program, system: System, callers: int) -> contextlib.closing[Worker]:
-    """Start a worker on keys that no earlier one has used."""
+def start(
+    client: str, program: Program, system: System, callers: int, addresses: Sequence[str] | None = None
+) -> contextlib.closing[Worker]:
+    """Start a worker on keys that no earlier one has used. `addresses` replace the system's own."""
     run = time.monotonic_ns()
     settings = {
         "client": client,
-        "addrs": system.addresses,
+        "addrs": addresses or system.addresses,
         "token": getattr(system, "token", ""),
         "ca_file": system.ca,
         "keys": [f"bench-{run}-{number}" for number in range(callers)],

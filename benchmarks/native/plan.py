@@ -76,11 +76,11 @@ def build_jvm() -> Program:
 
 @cache
 def build_rust() -> Program:
-    """This worker takes part only in the rush."""
+    """This worker has no rival, and does not measure its heap."""
     folder = PROJECT / "clients" / "rust"
     build = ["cargo", "build", "--quiet", "--locked", "--release", "--target-dir", "target"]
-    subprocess.run([*build, "--example", "rush_worker"], cwd=folder, check=True)
-    return Program([str(folder / "target/release/examples/rush_worker")])
+    subprocess.run([*build, "--example", "benchmark_worker"], cwd=folder, check=True)
+    return Program([str(folder / "target/release/examples/benchmark_worker")])
 
 
 REFERENCE = Language(

@@ -28,11 +28,15 @@ class Worker:
         )
         self.pid = self._process.pid
         try:
-            if (line := self._line()) != "ready":
-                raise RuntimeError(f"the {self._name} worker printed {line!r} instead of `ready`")  # noqa: TRY301
+            self._expect_ready()
         except BaseException:
             self.close()
             raise
+
+    def prepare(self, callers: Sequence[Sequence[str]], **operation: object) -> None:
+        """Replace the callers with one for each list of keys, and say what they repeat."""
+        self.begin(callers=callers, **operation)
+        self._expect_ready()
 
     def begin(self, **command: object) -> None:
         """Start the callers for `seconds`, for a number of `pairs`, or at a `rate`."""
@@ -59,6 +63,10 @@ class Worker:
     def close(self) -> None:
         self._process.kill()
         self._process.communicate()
+
+    def _expect_ready(self) -> None:
+        if (line := self._line()) != "ready":
+            raise RuntimeError(f"the {self._name} worker printed {line!r} instead of `ready`")
 
     def _line(self) -> str:
         output = self._process.stdout

@@ -78,17 +78,17 @@ class ThreeNodes(System):
         replies = fetch_statuses(self._admin, timeout_s=10)
         return max(int(reply.status.raft.term or 0) for reply in replies if reply.status)
 
-    def _broker(self, **options: Any) -> TicketBroker:
+    def broker(self, **options: Any) -> TicketBroker:
         return TicketBroker(self.addresses, token=self.token, tls=self.ca if self.tls else "off", **options)
 
     @contextlib.contextmanager
     def blocking(self, client: str) -> Iterator[LockFactory]:
-        with self._broker(direct_connections=0) if client == NO_DIRECT else self._broker() as broker:
+        with self.broker(direct_connections=0) if client == NO_DIRECT else self.broker() as broker:
             yield partial(broker.lock, lease=LEASE_S, confirm_release=client != UNCONFIRMED)
 
     @contextlib.asynccontextmanager
     async def asynchronous(self, client: str) -> AsyncIterator[LockFactory]:
-        async with self._broker() as broker:
+        async with self.broker() as broker:
             lease_s = self.short_lease_s or LEASE_S
             lock = broker.semaphore if client == SEMAPHORE else broker.lock
             yield partial(lock, lease=lease_s, confirm_release=client != UNCONFIRMED)

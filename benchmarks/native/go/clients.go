@@ -23,32 +23,67 @@ type mutex interface {
 }
 
 // connect returns a function that makes mutexes, which all share one client.
-func connect(s settings) func(key string) mutex {
+func connect(s settings) func(keys []string, o operation) mutex {
 	lease := time.Duration(s.LeaseMS) * time.Millisecond
 	trust := &tls.Config{RootCAs: x509.NewCertPool()}
 	trust.RootCAs.AppendCertsFromPEM(must(os.ReadFile(s.CAFile)))
 	switch s.Client {
 	case "ticketing":
 		broker := must(ticketing.New(ticketing.Config{Addrs: s.Addrs, Token: s.Token, TLS: ticketing.CAFile(s.CAFile)}))
-		return func(key string) mutex { return &ticketingMutex{broker: broker, key: key, lease: lease} }
+		return func(keys []string, o operation) mutex { return newTicketingMutex(broker, keys, lease, o) }
 	case "redsync":
 		locks := redsync.New(goredis.NewPool(redis.NewClient(&redis.Options{Addr: s.Addrs[0], TLSConfig: trust})))
-		return func(key string) mutex {
-			return redsyncMutex{locks.NewMutex(key, redsync.WithExpiry(lease), redsync.WithTries(math.MaxInt))}
+		return func(keys []string, _ operation) mutex {
+			return redsyncMutex{locks.NewMutex(keys[0], redsync.WithExpiry(lease), redsync.WithTries(math.MaxInt))}
 		}
 	}
 	panic(fmt.Sprintf("unknown client %q", s.Client))
 }
 
+func newTicketingMutex(broker *ticketing.Broker, keys []string, lease time.Duration, o operation) mutex {
+	m := &ticketingMutex{broker: broker, keys: keys, options: []ticketing.Option{ticketing.Lease(lease)}}
+	if o.Shared {
+		m.options = append(m.options, ticketing.Shared())
+	}
+	if o.Limit > 0 {
+		m.options = append(m.options, ticketing.Semaphore(o.Limit), ticketing.Weight(o.Weight))
+	}
+	if o.Call == "" {
+		return m
+	}
+	check(m.Lock(context.Background()))
+	if o.Call == "extend" {
+		return holder{m, func(ctx context.Context) error { return m.ticket.Extend(ctx, lease) }}
+	}
+	return holder{m, func(ctx context.Context) error {
+		_, err := broker.Inspect(ctx, keys[0])
+		return err
+	}}
+}
+
+// A holder keeps its lock, and makes a call in place of each pair.
+type holder struct {
+	held mutex
+	call func(context.Context) error
+}
+
+func (h holder) Lock(ctx context.Context) error { return h.call(ctx) }
+
+func (holder) Unlock(context.Context) error { return nil }
+
 type ticketingMutex struct {
-	broker *ticketing.Broker
-	key    string
-	lease  time.Duration
-	ticket *ticketing.Ticket
+	broker  *ticketing.Broker
+	keys    []string
+	options []ticketing.Option
+	ticket  *ticketing.Ticket
 }
 
 func (m *ticketingMutex) Lock(ctx context.Context) (err error) {
-	m.ticket, err = m.broker.Lock(ctx, m.key, ticketing.Lease(m.lease))
+	if len(m.keys) > 1 {
+		m.ticket, err = m.broker.LockAll(ctx, m.keys, m.options...)
+	} else {
+		m.ticket, err = m.broker.Lock(ctx, m.keys[0], m.options...)
+	}
 	return err
 }
 

@@ -24,6 +24,15 @@ type settings struct {
 type command struct {
 	Seconds float64
 	Pairs   int64
+	Callers [][]string
+	operation
+}
+
+// An operation says what the callers repeat. The zero value is a pair of a plain lock.
+type operation struct {
+	Call          string
+	Shared        bool
+	Limit, Weight int
 }
 
 type result struct {
@@ -50,7 +59,7 @@ func main() {
 	newMutex := connect(s)
 	var callers []mutex
 	for _, key := range s.Keys {
-		callers = append(callers, newMutex(key))
+		callers = append(callers, newMutex([]string{key}, operation{}))
 	}
 	pair(callers[0])
 	fmt.Println("ready")
@@ -61,6 +70,19 @@ func main() {
 			return
 		}
 		check(err)
+		if c.Callers != nil {
+			for _, m := range callers {
+				if h, ok := m.(holder); ok {
+					check(h.held.Unlock(context.Background()))
+				}
+			}
+			callers = nil
+			for _, keys := range c.Callers {
+				callers = append(callers, newMutex(keys, c.operation))
+			}
+			fmt.Println("ready")
+			continue
+		}
 		r := measure(callers, c)
 		if c.Pairs > 0 {
 			var memory runtime.MemStats

@@ -6,11 +6,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const { client, addrs, token, ca_file: caFile, keys, lease_ms: leaseMs } = JSON.parse(process.argv[2]);
 
+let broker;
+
 /** Each entry connects, and returns a function that acquires a key and resolves to something with `release()`. */
 const clients = {
   async ticketing() {
     const { TicketBroker } = await import("../../../clients/typescript/dist/index.js");
-    const broker = new TicketBroker({ addrs, token, tls: { caFile } });
+    broker = new TicketBroker({ addrs, token, tls: { caFile } });
     return (key, waitMs = Infinity, maxWaiting = undefined) =>
       broker.lock(key, { waitMs, leaseMs, maxWaiting });
   },
@@ -26,22 +28,41 @@ const clients = {
   },
 };
 
-async function repeatPairs(acquire, { seconds = Infinity, pairs = Infinity }) {
+const NOTHING_TO_RELEASE = { release() {} };
+const held = [];
+
+/** Returns a caller, which is a function that acquires. One that holds its lock makes a call instead. */
+async function newCaller(keys, { call, shared, limit, weight }) {
+  const key = keys.length > 1 ? keys : keys[0];
+  const lock = limit
+    ? () => broker.semaphore(key, { leaseMs, limit, weight })
+    : () => broker.lock(key, { leaseMs, shared });
+  if (!call) return lock;
+  const ticket = await lock();
+  held.push(ticket);
+  return async () => {
+    if (call === "inspect") await broker.inspect(key);
+    else if (!(await ticket.extend())) throw new Error(`the lock on ${key} was lost`);
+    return NOTHING_TO_RELEASE;
+  };
+}
+
+async function repeatPairs(callers, { seconds = Infinity, pairs = Infinity }) {
   const began = performance.now();
   const end = began + seconds * 1000;
   const waits = [];
   let started = 0;
   let finished = 0;
-  async function caller(key) {
+  async function repeat(acquire) {
     for (let asked = performance.now(); asked < end && started++ < pairs;) {
-      const lock = await acquire(key);
+      const lock = await acquire();
       waits.push(performance.now() - asked);
       await lock.release();
       asked = performance.now();
       if (asked < end) finished++;
     }
   }
-  await Promise.all(keys.map(caller));
+  await Promise.all(callers.map(repeat));
   return {
     pairs: finished,
     seconds: Math.min(seconds, (performance.now() - began) / 1000),
@@ -89,6 +110,7 @@ async function liveHeap() {
 
 const acquire = await clients[client]();
 await (await acquire(keys[0])).release();
+let callers = keys.map((key) => () => acquire(key));
 console.log("ready");
 for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
@@ -96,7 +118,13 @@ for await (const line of createInterface({ input: process.stdin })) {
     console.log(JSON.stringify(await rush(acquire, command)));
     continue;
   }
-  const result = await repeatPairs(acquire, command);
+  if (command.callers) {
+    await Promise.all(held.splice(0).map((ticket) => ticket.release()));
+    callers = await Promise.all(command.callers.map((keys) => newCaller(keys, command)));
+    console.log("ready");
+    continue;
+  }
+  const result = await repeatPairs(callers, command);
   console.log(JSON.stringify({ ...result, heap_bytes: command.pairs ? await liveHeap() : 0 }));
 }
 process.exit();

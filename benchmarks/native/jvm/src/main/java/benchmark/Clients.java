@@ -8,7 +8,6 @@ import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
-import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.Callable;
 import javax.net.ssl.TrustManagerFactory;
@@ -19,9 +18,6 @@ import org.apache.curator.retry.RetryUntilElapsed;
 import org.redisson.Redisson;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
-import ticketing.LockRequest;
-import ticketing.TicketBroker;
-import ticketing.Tls;
 
 /** Connects each system's library. All callers of a worker share its connections. */
 final class Clients {
@@ -42,25 +38,13 @@ final class Clients {
     }
     Caller shared =
         switch (client) {
-          case "ticketing" -> ticketing(addresses, settings);
+          case "ticketing" -> new TicketingCaller(addresses, settings);
           case "redisson" -> redisson(addresses, settings);
           case "zookeeper" -> curator(addresses, settings.getInt("lease_ms"));
           case "hazelcast" -> new HazelcastCaller(addresses);
           default -> throw new IllegalArgumentException("unknown client " + client);
         };
     return () -> shared;
-  }
-
-  private static Caller ticketing(List<String> addresses, JsonObject settings) {
-    String ca = settings.getString("ca_file");
-    TicketBroker broker =
-        TicketBroker.builder()
-            .addresses(addresses)
-            .token(settings.getString("token"))
-            .tls(ca == null ? Tls.OFF : Tls.caFile(Path.of(ca)))
-            .build();
-    Duration lease = Duration.ofMillis(settings.getLong("lease_ms"));
-    return key -> Caller.Mutex.of(broker.asLock(LockRequest.of(key).withLease(lease)));
   }
 
   private static Caller curator(List<String> addresses, int sessionMs) {

@@ -12,6 +12,7 @@ import java.lang.management.ManagementFactory;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
+import java.util.stream.IntStream;
 
 /** The JVM worker. benchmarks/README.md describes its protocol. */
 public final class Worker {
@@ -35,11 +36,19 @@ public final class Worker {
     while (callers.size() < keys.size()) {
       callers.add(newCaller.call());
     }
-    callers.get(0).mutex(keys.get(0)).lock().close();
+    Caller first = callers.getFirst();
+    first.mutex(keys.get(0)).lock().close();
     System.out.println("ready");
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line = input.readLine(); line != null; line = input.readLine()) {
       JsonObject command = JsonParser.object().from(line);
+      if (command.has("callers")) {
+        callers = ((TicketingCaller) first).callers(command);
+        // These callers know their keys and may share them, so each needs only a name.
+        keys = IntStream.range(0, callers.size()).mapToObj(Integer::toString).toList();
+        System.out.println("ready");
+        continue;
+      }
       JsonObject result =
           new Measurement(command)
               .run(callers, command.has("keys") ? strings(command, "keys") : keys);
@@ -54,6 +63,10 @@ public final class Worker {
   }
 
   static List<String> strings(JsonObject object, String name) {
-    return object.getArray(name).stream().map(String.class::cast).toList();
+    return strings(object.getArray(name));
+  }
+
+  static List<String> strings(List<?> array) {
+    return array.stream().map(String.class::cast).toList();
   }
 }
