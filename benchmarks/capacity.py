@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 
 from benchmarks import load
-from benchmarks.figure import Runs, markdown, median, number, ratio, with_range
+from benchmarks.figure import Runs, markdown, ratio, with_range
 from benchmarks.results import Results
 from benchmarks.systems.ours import NO_DIRECT, ThreeNodes, ThreeNodesCompiled
 from tests.project.compiled.runs import COMPILED, is_current
@@ -76,13 +76,3 @@ def measured_table(results: Results) -> str:
         rates = (with_range([run["rate"] for run in runs]) for runs in (pure, compiled))
         rows.append([workload, *times, ratio(compiled, pure, CPU), *rates])
     return markdown(["Clients", *_titles("µs"), "Compiled to pure Python", *_titles("pairs/s")], rows)
-
-
-def derived_table(results: Results) -> str:
-    """Divide one second by the median CPU time that `measured_table` prints, and keep two digits."""
-
-    def rate(runs: Runs) -> str:
-        return number(float(f"{1e6 / median(runs, CPU):.2g}"))
-
-    rows = [[workload, *map(rate, builds)] for workload, builds in _runs(results).items()]
-    return markdown(["Clients", *_titles("pairs/s")], rows)

@@ -22,6 +22,7 @@ from benchmarks.figure import (
 )
 from benchmarks.native.plan import LANGUAGES, SPEED
 from benchmarks.operations import tables as operations
+from benchmarks.replicated import plan as replicated_plan
 from benchmarks.replicated import tables as replicated
 from benchmarks.results import FILE, Results
 from benchmarks.rush import chart
@@ -145,8 +146,7 @@ BLOCKS: dict[str, Callable[[Results], str]] = {
     "network": partial(throughput, part=plan.NETWORK),
     "failover": failovers,
     "leader-cpu": capacity.measured_table,
-    "capacity": capacity.derived_table,
-    "capacity-run": lambda results: measured_on(results, capacity.PART),
+    "capacity-run": lambda results: measured_on(results, replicated_plan.SPEED),
     "figures": lambda results: figures(results, "queue_failover", "resume", "gateway"),
     "balancers": lambda results: figures(results, "balancers"),
     "sizing": lambda results: figures(results, "sizing", "permit_sizing"),

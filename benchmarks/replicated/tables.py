@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from benchmarks.figure import NOT_MEASURED, Runs, markdown, median, number, ratio, values, with_range
+from benchmarks.figure import NOT_MEASURED, Runs, fill, markdown, median, number, ratio, values, with_range
 from benchmarks.replicated.plan import FULL, LOADS, NO_HISTORY, OURS, PEERS, PURE, SPEED, Entrant
 from benchmarks.results import Results
 from benchmarks.support.delayed_network import ROUND_TRIP_S
@@ -77,26 +77,29 @@ def limits(results: Results) -> str:
 
 
 def headline(results: Results) -> str:
-    if FULL.title not in (rates := speeds(results)) or not (pauses := gaps(results)):
+    if FULL.title not in (grid := speeds(results)):
         return NOT_MEASURED
-    systems = measured(pauses, (OURS, *PEERS))
+    systems = measured(grid, (OURS, PURE, *PEERS))
 
-    def medians(row: dict[str, Runs], statistic: str, digits: str = ",.0f") -> list[str]:
-        return [format(median(row[system], statistic), digits) for system in systems]
+    def medians(load: str, statistic: str) -> list[str]:
+        return [f"{median(grid[load][system], statistic):,.0f}" for system in systems]
 
-    full = rates[FULL.title]
-    without_history = full | {OURS.title: full[NO_HISTORY.title]}
-    rows = [
-        *([f"{load}: locks/s", *medians(row, "rate")] for load, row in rates.items()),
-        [f"{FULL.title}: servers' CPU time for a lock, µs", *medians(full, CPU)],
-        ["The same without our history of grants", *medians(without_history, CPU)],
-        *([f"{fault}: pause, s", *medians(row, "gap_s", ".2f")] for fault, row in pauses.items()),
-    ]
+    loads = [load.title for load in LOADS if load.title in grid and not load.new_keys]
+    rows = [[f"{load}: locks/s", *medians(load, "rate")] for load in loads]
+    rows.append([f"{FULL.title}: servers' CPU time for a lock, µs", *medians(FULL.title, CPU)])
     return markdown(["Three nodes", *systems], rows)
+
+
+def capacity(results: Results) -> str:
+    """Give the rate of the load that the processor limits."""
+    if FULL.title not in (grid := speeds(results)):
+        return NOT_MEASURED
+    return fill(f"Three nodes served **{median(grid[FULL.title][OURS.title], 'rate'):,.0f} pairs a second**.")
 
 
 BLOCKS: dict[str, Callable[[Results], str]] = {
     "headline": headline,
+    "capacity": capacity,
     "replicated-ratios": lambda results: ratios("Our rate, as a ratio to", speeds(results), "rate"),
     "replicated-pure": lambda results: ratios(
         "In pure Python, as a ratio to", speeds(results), "rate", PURE.title

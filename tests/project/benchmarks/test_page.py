@@ -55,7 +55,7 @@ def test_a_draft_prints_only_its_own_tables_and_publishes_nothing(tmp_path, monk
     assert (PROJECT / FILE).read_text() == published
 
 
-def test_the_derived_capacity_follows_from_the_printed_median_and_the_ratio_stays_within_one():
+def test_the_ratio_of_the_builds_stays_within_one_round():
     results = Results()
     rounds = {"cluster": [(100, 3000), (500, 1000)], "cluster-compiled": [(50, 1000), (400, 1000)]}
     for system, runs in rounds.items():
@@ -66,4 +66,3 @@ def test_the_derived_capacity_follows_from_the_printed_median_and_the_ratio_stay
     assert capacity.measured_table(results).splitlines()[2:] == [
         "| Load | 300 (100 to 500) | 225 (50 to 400) | 0.65 (0.50 to 0.80) | 1 | 1 |"
     ]
-    assert capacity.derived_table(results).splitlines()[2:] == ["| Load | 3,300 | 4,400 |"]
