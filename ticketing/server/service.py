@@ -332,6 +332,10 @@ class Service:
         fresh = self._load() if self._load else msgspec.structs.replace(self.settings, files={})
         if (fresh.tls is None) != (self.settings.tls is None):
             raise ValueError("TLS cannot be switched on or off by a reload; restart the node")
+        if not (self.settings.node.standalone or fresh.node.peer_secrets):
+            raise ValueError(
+                "node.toml has no peer secret, but this node is in a cluster; restore its file, or stop the node"
+            )
         seen, contexts, certificates = _read_tls(fresh.tls)
         if contexts is not None and self.shell.tls is not None:
             error = contexts.certificate.check(self._hosts).error
