@@ -8,6 +8,7 @@ a second frame. A number that overflows its field raises `struct.error`.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -136,9 +137,6 @@ class Options(NamedTuple):
 
 
 NO_OPTIONS = Options()
-_known_options: Final[dict[bytes, Options]] = {}
-"""Most requests state only their wait, and a program uses few different ones."""
-_KNOWN_OPTIONS_MAX: Final = 512
 
 
 def encode_acquire(wait: int, lease: int, owner: int, key: bytes) -> bytes:
@@ -196,16 +194,13 @@ def split_w(tail: bytes) -> tuple[list[bytes], int, int, int, bytes | None]:
     return keys, limit, first_us, now_us, options if len(mark) else None
 
 
-def parse_options(text: bytes) -> Options:
+def _parse_options(text: bytes) -> Options:
     """Return the options of a `W`.
 
     Raises:
         ValueError: An option is unknown or out of range. The server replies `U`.
 
     """
-    known = _known_options.get(text)
-    if known is not None:
-        return known
     other_limits, wait_ms, weight = False, 0, 1
     holds: list[int] = []
     words, _, note_bytes = (b" " + text).partition(b" n")
@@ -224,10 +219,11 @@ def parse_options(text: bytes) -> Options:
             weight = number  # The lock manager replies `B` if it is out of range.
         else:
             raise ValueError(f"unsupported option {word[:24]!r}")
-    if len(_known_options) >= _KNOWN_OPTIONS_MAX:
-        _known_options.clear()
-    options = _known_options[text] = Options(other_limits, tuple(holds), note, wait_ms, weight)
-    return options
+    return Options(other_limits, tuple(holds), note, wait_ms, weight)
+
+
+parse_options: Final = lru_cache(maxsize=512)(_parse_options)
+"""Most requests state only their wait, and a program uses few different ones."""
 
 
 def reply_key(op: int, key: bytes) -> bytes:
