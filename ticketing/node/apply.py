@@ -19,7 +19,7 @@ from ticketing.node.state.local import MemberState
 from ticketing.raft.types import Entry, EntryKind
 
 FILE_ENDS_FROM: Final = 256
-"""So many ended grants do not wait for housekeeping, by which time they would have left the processor's cache."""
+"""File the ended grants once this many are queued. By the next housekeeping, they would have left the CPU's cache."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

@@ -1,6 +1,7 @@
 """Pass the ended grants to the history and the log, and count which keys are busy.
 
-The request path only appends to a queue. Housekeeping files the queued items in bulk.
+The request path only appends to a queue. Housekeeping files the queued items in bulk, and so does an apply that
+leaves many of them.
 """
 
 from __future__ import annotations
