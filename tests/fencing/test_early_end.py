@@ -81,3 +81,21 @@ def test_a_token_that_was_stored_before_proves_no_commit(till):
                 till.connection.rollback()
 
     till.run(scenario)
+
+
+@on(("postgresql", "pipeline"), ("postgresql", "async-pipeline"))
+def test_the_bodys_error_cancels_no_statement_in_a_pipelines_queue(till, broker):
+    async def scenario():
+        for slow_step in range(2):
+            with pytest.raises(BusinessError) as failure:
+                async with till.fenced(broker.lock("seat")):
+                    for step, sql in enumerate(["COMMIT", "INSERT INTO sold VALUES (1)"]):
+                        await till.execute(f"SELECT pg_sleep({0.3 * (step == slow_step)})")
+                        await till.execute(sql)
+                    raise BusinessError
+            assert STORED in told(failure.value)
+            assert LATER_STORED in told(failure.value)
+            assert till.sold() == [1]
+            till.outside("DELETE FROM sold")
+
+    till.run(scenario)

@@ -101,7 +101,9 @@ def stop_query(connection: Any, handled: BaseException | None) -> None:
     `handled` is the exception that the application was already handling when the block began.
     """
     if is_a(connection, "psycopg", "Connection") and connection.pgconn.transaction_status == Status.ACTIVE:
-        _cancel(connection)
+        # A pipeline's queue is no unfinished query. A cancel would hit whichever of its statements runs just then.
+        if not connection.pgconn.pipeline_status or _interruptions(handled):
+            _cancel(connection)
     elif (
         connection is not None
         and not _stays_in_step(connection)
@@ -136,17 +138,22 @@ def _stays_in_step(connection: Any) -> bool:
     return bool([known for known in _STAY_IN_STEP if is_a(connection, *known)])
 
 
+def _interruptions(handled: BaseException | None) -> list[BaseException]:
+    """Return the interruptions, such as a signal handler's exception, among the current exception and its contexts."""
+    error, found = sys.exception(), []
+    while error is not None and error is not handled:
+        if not isinstance(error, Exception) or is_from_signal_handler(error):
+            found.append(error)
+        error = error.__context__
+    return found
+
+
 def _may_owe_a_response(connection: Any, handled: BaseException | None) -> bool:
     """Whether a signal has interrupted one of the connection's methods, perhaps between a request and its response."""
-    error = sys.exception()
-    while error is not None and error is not handled:
-        inside = any(
-            frame.f_code.co_name not in _WITHOUT_IO and frame.f_locals.get("self") is connection
-            for frame, _ in walk_tb(error.__traceback__)
-        )
-        if inside and (not isinstance(error, Exception) or is_from_signal_handler(error)):
-            return True
-        error = error.__context__
+    for error in _interruptions(handled):
+        for frame, _ in walk_tb(error.__traceback__):
+            if frame.f_code.co_name not in _WITHOUT_IO and frame.f_locals.get("self") is connection:
+                return True
     return False
 
 
