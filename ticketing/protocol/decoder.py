@@ -347,7 +347,8 @@ def _read_permits(data: bytes, position: int, replies: list[Reply]) -> int:
 
 
 def _keys_problem(text: bytes) -> str | None:
-    text = text.partition(b"\r")[0]  # Options follow.
+    if (options_at := text.find(b"\r")) >= 0:
+        text = text[:options_at]
     if 0 < len(text) <= KEY_BYTES_MAX and text.isascii() and SPACE not in text:
         return None
     keys = text.split(b" ")

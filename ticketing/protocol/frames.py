@@ -189,9 +189,10 @@ def split_w(tail: bytes) -> tuple[list[bytes], int, int, int, bytes | None]:
     `options` is the text for `parse_options`, or None if the frame has none.
     """
     limit, first_us, now_us = _unpack_w_options(tail)
-    text, mark, options = tail[_W_KEYS_AT:].partition(b"\r")
+    mark = tail.find(b"\r", _W_KEYS_AT)
+    text = tail[_W_KEYS_AT:] if mark < 0 else tail[_W_KEYS_AT:mark]
     keys = text.split(b" ") if SPACE in text else [text]
-    return keys, limit, first_us, now_us, options if len(mark) else None
+    return keys, limit, first_us, now_us, None if mark < 0 else tail[mark + 1 :]
 
 
 def _parse_options(text: bytes) -> Options:

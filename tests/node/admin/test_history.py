@@ -360,8 +360,8 @@ def test_grant_without_an_end_counts_as_held_until_the_next_gap(cluster):
 def test_totals_stay_bounded_and_keep_the_busiest_key():
     totals = KeyTotals()
     for number in range(20_000):
-        totals.add([b"%d" % number, b"%d" % (number % 7 * 3)])
-    assert len(totals.current) <= activity.HOT_KEYS_MAX
+        totals.count([b"%d" % number, b"%d" % (number % 7 * 3)])
+    assert len(totals.totals()) <= activity.HOT_KEYS_MAX
     assert {key for key, _ in totals.totals().most_common(7)} == {b"%d" % (3 * number) for number in range(7)}
 
 

@@ -29,24 +29,37 @@ class KeyTotals:
     """
 
     def __init__(self) -> None:
-        self.current: Counter[bytes] = Counter()
-        self._previous: Counter[bytes] = Counter()
+        # Plain dicts, because `Counter.update` would run an interpreted loop in the compiled build too.
+        self._current: dict[bytes, int] = {}
+        self._previous: dict[bytes, int] = {}
 
-    def add(self, amounts: list[bytes] | dict[bytes, int]) -> None:
-        """Add one for each key of a list, or an amount for each key of a dict."""
-        self.current.update(amounts)
-        if len(self.current) > HOT_KEYS_MAX:
-            floor = sorted(self.current.values())[-HOT_KEYS_MAX // 2]
-            self.current = Counter({key: total for key, total in self.current.items() if total > floor})
+    def add(self, amounts: dict[bytes, int]) -> None:
+        """Add an amount for each key."""
+        current = self._current
+        for key, amount in amounts.items():
+            current[key] = current.get(key, 0) + amount
+        self._trim()
+
+    def count(self, keys: list[bytes]) -> None:
+        """Add one for each key."""
+        current = self._current
+        for key in keys:
+            current[key] = current.get(key, 0) + 1
+        self._trim()
+
+    def _trim(self) -> None:
+        if len(self._current) > HOT_KEYS_MAX:
+            floor = sorted(self._current.values())[-HOT_KEYS_MAX // 2]
+            self._current = {key: total for key, total in self._current.items() if total > floor}
 
     def next_window(self) -> None:
         """Forget the previous window."""
-        if self.current or self._previous:
-            self.current, self._previous = Counter(), self.current
+        if self._current or self._previous:
+            self._current, self._previous = {}, self._current
 
     def totals(self) -> Counter[bytes]:
         """Return the sums of both windows."""
-        return self.current + self._previous
+        return Counter(self._current) + Counter(self._previous)
 
 
 class Activity:
@@ -85,7 +98,7 @@ class Activity:
             self._expiries = 0
         if table.ended:
             if leading:
-                self.grants.add(_keys_of(table.ended))
+                self.grants.count(_keys_of(table.ended))
             self._file_ends(table.ended, now_ns)
         if gave_up := self._stats.take_give_ups(now_ns):
             self.recorder.add_give_ups(gave_up, table.next_token)
