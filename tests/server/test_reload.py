@@ -1,8 +1,15 @@
 """A reload that the node cannot run with changes nothing."""
 
+import contextlib
+import shutil
+
+import pytest
 from msgspec.structs import replace
 
 from tests.server.scripted import scripted_server
+from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.config.load import load_node
+from ticketing.server.state_dir import StateLock
 
 
 def test_a_member_refuses_the_files_of_a_standalone_node(on_loop, tmp_path, monkeypatch):
@@ -15,3 +22,67 @@ def test_a_member_refuses_the_files_of_a_standalone_node(on_loop, tmp_path, monk
             assert server.service.settings == before
 
     on_loop(scenario())
+
+
+def new_node(root, nodes, **options):
+    """Create a cluster with new secrets, and return the directory of its first node."""
+    write_cluster(plan_cluster(nodes=nodes, tls=False, now_ms=1, **options), root)
+    return root / "node-1"
+
+
+@contextlib.asynccontextmanager
+async def running_from(folder):
+    """Run a node that has loaded a directory, holds its lock, and reloads it."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(StateLock(folder / "state").release)
+        async with scripted_server(folder / "state") as server:
+            server.service.settings = load_node(folder).settings
+            server.service._load = lambda: load_node(folder).settings
+            assert await server.service.reload() is None
+            yield server
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("replaced", ["the directory", "the files"])
+async def test_a_node_refuses_the_files_of_another_cluster(tmp_path, nodes, replaced):
+    folder = new_node(tmp_path / "ours", nodes)
+    async with running_from(folder) as server:
+        service, before = server.service, server.service.settings
+        if replaced == "the directory":  # With the same addresses, as when `init` runs again.
+            folder.rename(tmp_path / "moved")
+            new_node(tmp_path / "theirs", nodes).rename(folder)
+        else:
+            shutil.copy(folder / "node.toml", tmp_path)
+            shutil.copy(new_node(tmp_path / "theirs", nodes, client_port=15225) / "node.toml", folder)
+        await service.reload()
+        assert "belongs to another cluster" in service.reload_fault
+        assert "reload failed" in server.logged().lower()
+        assert service.settings == before
+
+        if replaced == "the directory":
+            shutil.rmtree(folder)
+            (tmp_path / "moved").rename(folder)
+        else:
+            shutil.copy(tmp_path / "node.toml", folder)
+        assert await service.reload() is None
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+async def test_every_secret_may_change_at_once(tmp_path, nodes):
+    """A node that has missed every rotation gets such files, and so does one under a restored backup."""
+    folder = new_node(tmp_path / "ours", nodes)
+    async with running_from(folder) as server:
+        before = server.service.settings.admin_tokens
+        shutil.copy(new_node(tmp_path / "later", nodes) / "node.toml", folder)
+        assert await server.service.reload() is None
+        assert server.service.settings.admin_tokens == load_node(folder).settings.admin_tokens != before
+
+
+async def test_a_node_that_has_lost_its_state_still_drops_a_token(tmp_path):
+    folder = new_node(tmp_path / "ours", 3)
+    async with running_from(folder) as server:
+        (token,) = server.service.settings.node.client_tokens
+        (folder / "state").rename(tmp_path / "lost")
+        (folder / "node.toml").write_text((folder / "node.toml").read_text().replace(token, "new"))
+        assert await server.service.reload() is None
+        assert server.service.settings.node.client_tokens == ("new",)

@@ -45,7 +45,7 @@ from ticketing.server.net.tls import TlsContexts
 from ticketing.server.node_api import NodeApi
 from ticketing.server.settings import ServerSettings, Signatures, TlsFiles, changed_keys
 from ticketing.server.shell import AsyncioShell, Outcome
-from ticketing.server.state_dir import StateError
+from ticketing.server.state_dir import LOCK, StateError
 from ticketing.units import MS, SECOND
 
 if TYPE_CHECKING:
@@ -157,6 +157,7 @@ class Service:
         self._clients_max = max(CLIENTS_MIN, descriptors - min(DESCRIPTORS_RESERVED, descriptors // 4))
         self._signatures = signatures(_tls_paths(settings.tls)) | settings.files
         """Signatures of the watched files at the last reload that succeeded or was reported."""
+        self._lock_file = _lock_file(settings.state_dir)
         self.shell = AsyncioShell(self._loop, settings.state_dir, log)
         if settings.tls is not None:
             self.shell.tls = TlsContexts(settings.tls)
@@ -330,6 +331,11 @@ class Service:
     def _read_credentials(self) -> tuple[ServerSettings, Signatures, TlsContexts | None, Loaded]:
         """Read and validate the files, in a thread. Without a loader, only the certificates are read."""
         fresh = self._load() if self._load else msgspec.structs.replace(self.settings, files={})
+        if self._is_foreign(fresh):
+            raise ValueError(
+                "node.toml belongs to another cluster: it has none of this node's secrets, and its addresses or state"
+                " directory are not this node's; restore this node's files, or stop its process"
+            )
         if (fresh.tls is None) != (self.settings.tls is None):
             raise ValueError("TLS cannot be switched on or off by a reload; restart the node")
         if not (self.settings.node.standalone or fresh.node.peer_secrets):
@@ -343,6 +349,18 @@ class Service:
             if error and not self.shell.tls.certificate.check(self._hosts).error:
                 raise ValueError(error)
         return fresh, seen | fresh.files, contexts, loaded_secrets(fresh) | certificates
+
+    def _is_foreign(self, fresh: ServerSettings) -> bool:
+        """Return whether the files were made for a node of another cluster. Blocks on the disk.
+
+        No file names its cluster. New secrets alone prove nothing, because a node can miss every rotation, and an old
+        backup can undo them all. But no change of credentials moves a running node or replaces its `state/`.
+        """
+        ours, theirs = loaded_secrets(self.settings), loaded_secrets(fresh)
+        if not any(ours.values()) or any({*ours[kind]} & {*theirs[kind]} for kind in ours):
+            return False
+        moved = "cluster.nodes" in changed_keys(self.settings.fixed, fresh.fixed)
+        return moved or _lock_file(self.settings.state_dir) != self._lock_file
 
     async def _watch_files(self) -> None:
         failures = 0
@@ -480,6 +498,14 @@ class Service:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._loop.call_exception_handler({"message": "a background task failed", "exception": error})
+
+
+def _lock_file(state_dir: Path) -> int | None:
+    """Return the inode of `state/lock`. The node keeps its own open, so no later file gets that number."""
+    try:
+        return (state_dir / LOCK).stat().st_ino
+    except OSError:
+        return None
 
 
 def _any_forbidden(paths: set[Path]) -> bool:
