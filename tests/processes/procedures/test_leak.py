@@ -73,14 +73,6 @@ class Site:
 
         await until_async(healthy, "the cluster is healthy", 90)
 
-    async def wait_for_clocks(self):
-        """A node that has just restarted serves before every peer has measured its clock."""
-
-        async def measured():
-            return "no recent measurement" not in await self.run("doctor", None)
-
-        await until_async(measured, "the leader has measured every clock", 15, 0.3)
-
     def trust(self):
         return ssl.create_default_context(cafile=self.root / "ca/ca.pem")
 
@@ -130,8 +122,6 @@ class Site:
             if host != "ops":
                 self.start(SPARE)
             elif line != remove:
-                if line == "ticketing doctor":
-                    await self.wait_for_clocks()
                 for command in dict.fromkeys((line, line.replace("billing", "support"))):
                     output = await self.run(command.replace("d.example", SPARE))
                     for kind, other in re.findall(r"Other (\w+) tokens remain valid: (\w+)", output):

@@ -28,6 +28,7 @@ from ticketing.console.page.blocks import Column, Page, State, Table, Verdict, d
 from ticketing.console.result import Lines, Result, table, warning
 from ticketing.console.text import UNICODE, Cell, Tone
 from ticketing.console.words import sentence
+from ticketing.operate.diagnostics.first_sample import after_first_samples
 from ticketing.reports.models import ClockStatus, NodeStatus
 
 _VERDICTS = {
@@ -69,7 +70,11 @@ def clock(
     access, interval_s = context.access, interval(every)
 
     def fetch() -> Result:
-        return report(require_any(fetch_statuses(access.current())), check=check, wide=wide)
+        current = access.current()
+        replies = fetch_statuses(current)
+        if check and not watch:
+            replies = after_first_samples(current, replies)
+        return report(require_any(replies), check=check, wide=wide)
 
     return repeat(context, fetch, interval_s) if watch else fetch()
 

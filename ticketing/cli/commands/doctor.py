@@ -36,6 +36,7 @@ from ticketing.inputs.layout import CLIENT_FILE, NODE_FILE
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.diagnostics import checks
+from ticketing.operate.diagnostics.first_sample import after_first_samples
 from ticketing.operate.diagnostics.replicas import replicas
 from ticketing.operate.lookup import admin_settings, client_settings, locate
 from ticketing.operate.lookup.settings import access_of
@@ -156,7 +157,7 @@ def examine(
     if admin is None:
         return checks.with_port_hints(found, [])
     api = access_of(admin)
-    replies = fetch_statuses(api)
+    replies = after_first_samples(api, fetch_statuses(api))
     found = checks.with_wrong_ports(checks.without_down_addresses(found, replies), replies)
     found = checks.with_port_hints(found, replies)
     found += checks.clocks(replies, time.time_ns() // MS)
