@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from tests.support.client_steps import dispatcher_of, extended_leases
 from tests.support.fake_server import run_pending
 from tests.support.lock_table import FakeLockTable
+from ticketing import LeaseLost
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.client.grants.auto_extend import extend_at_ns, pause_ns
 from ticketing.protocol import frames
@@ -101,24 +102,25 @@ async def test_unanswered_extension_is_retried_until_expiry(new_server, new_brok
     server = await new_server()
     broker = new_broker(server)
     ticket = await acquired(server, broker, lease=9)
-    async with ticket:
-        lost = asyncio.ensure_future(ticket.lost.wait())
-        for _ in range(35):
-            await clock.advance(0.25, server)
-        await clock.advance(0.15, server)
-        tries = extensions(server)
-        assert tries >= 4
-        await clock.advance(0.5, server)
-        assert ticket.lost
-        assert await lost is True
-        await clock.advance(10, server)
-        assert extensions(server) == tries
-        assert not extended_leases(broker)
-        assert not len(dispatcher_of(broker).retries.open)
-        # The server now answers every attempt in order.
-        for request in [request for request in server.log if request.opcode == frames.EXTEND]:
-            request.not_held()
-        server.answer = lambda request: request.not_held()
+    with pytest.raises(LeaseLost):  # noqa: PT012
+        async with ticket:
+            lost = asyncio.ensure_future(ticket.lost.wait())
+            for _ in range(35):
+                await clock.advance(0.25, server)
+            await clock.advance(0.15, server)
+            tries = extensions(server)
+            assert tries >= 4
+            await clock.advance(0.5, server)
+            assert ticket.lost
+            assert await lost is True
+            await clock.advance(10, server)
+            assert extensions(server) == tries
+            assert not extended_leases(broker)
+            assert not len(dispatcher_of(broker).retries.open)
+            # The server now answers every attempt in order.
+            for request in [request for request in server.log if request.opcode == frames.EXTEND]:
+                request.not_held()
+            server.answer = lambda request: request.not_held()
     assert await ticket.release() is False
 
 
@@ -147,15 +149,16 @@ async def test_not_held_response_stops_extension(new_server, new_broker, clock):
     server = await new_server()
     broker = new_broker(server)
     ticket = await acquired(server, broker, lease=30)
-    async with ticket:
-        lost = asyncio.ensure_future(ticket.lost.wait())
-        await clock.advance(11, server)
-        (await server.next(frames.EXTEND)).not_held()
-        assert await lost is True
-        await clock.advance(30, server)
-        assert server.quiet
-        assert not extended_leases(broker)
-        server.answer = lambda request: request.not_held()
+    with pytest.raises(LeaseLost):  # noqa: PT012
+        async with ticket:
+            lost = asyncio.ensure_future(ticket.lost.wait())
+            await clock.advance(11, server)
+            (await server.next(frames.EXTEND)).not_held()
+            assert await lost is True
+            await clock.advance(30, server)
+            assert server.quiet
+            assert not extended_leases(broker)
+            server.answer = lambda request: request.not_held()
 
 
 async def test_release_withdraws_an_open_extension(new_server, new_broker, clock):
@@ -184,14 +187,15 @@ async def test_time_limit_stops_extension(new_server, new_broker, clock):
     server = await new_server()
     FakeLockTable(server)
     broker = new_broker(server)
-    async with await broker.acquire("key", 5, 6, 0, auto_extend=10) as ticket:
-        await clock.advance(10, server)
-        request = extensions(server)
-        assert 3 <= request <= 5
-        assert not ticket.lost
-        await clock.advance(7, server)
-        assert ticket.lost
-        assert extensions(server) == request
+    with pytest.raises(LeaseLost):  # noqa: PT012
+        async with await broker.acquire("key", 5, 6, 0, auto_extend=10) as ticket:
+            await clock.advance(10, server)
+            request = extensions(server)
+            assert 3 <= request <= 5
+            assert not ticket.lost
+            await clock.advance(7, server)
+            assert ticket.lost
+            assert extensions(server) == request
 
 
 @pytest.mark.parametrize("limit", [-1, float("nan"), "long"])

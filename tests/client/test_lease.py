@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from tests.support.client_steps import held
 from tests.support.fake_server import run_pending
 from tests.support.lock_table import FakeLockTable
+from ticketing import LeaseLost
 from ticketing.client import TicketError
 from ticketing.client.calls.acquire import conservative_end_ns
 from ticketing.clock import linux_clock
@@ -249,12 +250,13 @@ def test_clock_counts_suspend_and_tolerates_pauses():
     assert clock() >= third
 
 
-async def test_acquire_block_does_not_raise_after_expiry(new_server, new_broker, clock):
+async def test_acquire_block_raises_after_expiry(new_server, new_broker, clock):
     server = await new_server()
     FakeLockTable(server)
     broker = new_broker(server)
-    async with await broker.acquire("key", 5, 2, 0) as ticket:
-        await clock.advance(3, server)
-        server.answer = lambda request: request.not_held()
+    with pytest.raises(LeaseLost):  # noqa: PT012
+        async with await broker.acquire("key", 5, 2, 0) as ticket:
+            await clock.advance(3, server)
+            server.answer = lambda request: request.not_held()
     assert ticket.lost
     assert await ticket.release() is False

@@ -15,6 +15,7 @@ from tests.support.cluster import Cluster, until_queued
 from tests.support.fake_server import run_pending
 from tests.support.proxy import Proxy
 from tests.support.waiting import soon
+from ticketing import LeaseLost
 from ticketing.client import Counters, LockTimeout, TicketBroker, TicketError
 from ticketing.client.net import connection
 
@@ -118,11 +119,12 @@ async def test_only_auto_extended_leases_outlive_their_length(cluster):
         assert await broker.wait_ready(10)
 
         async def without():
-            async with await broker.acquire("without", 5, 1, 0) as ticket:
-                assert await ticket.lost.wait() is True
-                # The next waiter gets the key when the leader expires the lease.
-                async with await broker.acquire("without", 5, 5, 0) as second:
-                    assert second.token > ticket.token
+            with pytest.raises(LeaseLost):  # noqa: PT012
+                async with await broker.acquire("without", 5, 1, 0) as ticket:
+                    assert await ticket.lost.wait() is True
+                    # The next waiter gets the key when the leader expires the lease.
+                    async with await broker.acquire("without", 5, 5, 0) as second:
+                        assert second.token > ticket.token
             return ticket
 
         async with await broker.acquire("with", 5, 3, 0, auto_extend=True) as ticket:

@@ -32,8 +32,10 @@ FROM_CONFIG = """
 from ticketing import TicketBroker
 
 def test_from_config_finds_the_node(ticketing_node):
-    with TicketBroker.from_config() as broker, broker.acquire_sync("key", 5, 30, 0) as ticket:
+    with TicketBroker.from_config() as broker:
+        ticket = broker.acquire_sync("key", 5, 30, 0)
         assert ticketing_node.expire("key") == ticket.token
+        assert not ticket.release_sync()
 """
 
 

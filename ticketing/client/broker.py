@@ -16,7 +16,6 @@ from functools import lru_cache, partial
 from types import TracebackType
 from typing import Any
 
-from ticketing.client.blocks.adopted import AdoptedTicket
 from ticketing.client.blocks.decorator import Keys, is_async
 from ticketing.client.calls import election, inspection
 from ticketing.client.calls.acquire import acquire
@@ -499,7 +498,7 @@ class TicketBroker:
             auto_extend: Extend the lease while the ticket's block runs. A duration stops extending after that time.
 
         Returns:
-            The ticket, which is a context manager.
+            The ticket. Leaving its block releases the key, and raises `LeaseLost` if the lease was lost.
 
         Raises:
             TicketError: The key was not acquired, or the outcome is unknown; see `TicketErrorKind`.
@@ -667,7 +666,7 @@ class TicketBroker:
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(asyncio.get_running_loop())
         state = await runtime.call(work)
-        ticket = AdoptedTicket(self, runtime, extend_ns, state, callers_holdings(running_loop()))
+        ticket = Ticket(self, runtime, extend_ns, state, callers_holdings(running_loop()))
         return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     def adopt_sync(
@@ -677,7 +676,7 @@ class TicketBroker:
         work, extend_ns = _adoption(key, token, lease), _extend_ns(auto_extend)
         runtime = self._get_runtime(None)
         state = runtime.call_sync(work)
-        ticket = AdoptedTicket(self, runtime, extend_ns, state, callers_holdings(running_loop()))
+        ticket = Ticket(self, runtime, extend_ns, state, callers_holdings(running_loop()))
         return note_origin(ticket._start_extending(running_loop(), self._settings.clock()))
 
     @must_be_awaited

@@ -13,7 +13,7 @@ import pytest
 from tests.support.fake_server import FIRST_TOKEN
 from tests.support.threaded_server import ThreadedServer
 from tests.support.waiting import soon
-from ticketing import TicketBroker
+from ticketing import LeaseLost, TicketBroker
 from ticketing.client.runtime.runtime import FAST_PATH_CALLS
 from ticketing.protocol import frames
 
@@ -201,6 +201,6 @@ def test_dropping_a_copy_releases_nothing(threaded, broker):
 
 
 def test_loss_in_an_acquire_block_is_logged(broker, caplog):
-    with broker.acquire_sync("seat-12", 5, 30, 0) as ticket:
+    with pytest.raises(LeaseLost), broker.acquire_sync("seat-12", 5, 30, 0) as ticket:
         broker.release_sync(ticket.key, ticket.token)
     assert [record.levelname for record in caplog.records if "seat-12" in record.message] == ["WARNING"]

@@ -284,6 +284,7 @@ class Workload:
         with self._judged(call):
             async with await self._broker.acquire(key, wait_s, call.lease, 0, auto_extend=True) as ticket:
                 await self._work(call, ticket)
+            self._check_reported(call)
 
     async def _once(self) -> None:
         call = self._new_call("once", (JOB,), None, self._rng.choice((1, 3)))

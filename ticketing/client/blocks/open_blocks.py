@@ -17,7 +17,7 @@ from inspect import CO_GENERATOR
 from types import FrameType
 
 from ticketing.client.blocks.loss_watcher import LossWatcher, stack_identity
-from ticketing.client.errors import LeaseLost, TicketError, TicketErrorKind
+from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.system.with_statement import WithStatement
 from ticketing.client.ticket import Ticket
 
@@ -60,19 +60,6 @@ class Block:
     def inherited(self) -> bool:
         """Whether this is a forked child's copy."""
         return self.ticket._runtime.inherited
-
-
-def report_loss(ticket: Ticket, error: BaseException | None) -> None:
-    """Raise `LeaseLost` if the lease was lost, or attach a note if the block raised its own error."""
-    if not ticket.lost_while_held or ticket._runtime.inherited:
-        return
-    text = (
-        f"the lease of {ticket.key!r} (token {ticket.token}) was lost inside the block, so another "
-        "client may have held the lock; check any writes that were not fenced"
-    ) + ticket._runtime.extender.explain_loss(ticket._lease)
-    if error is None:
-        raise LeaseLost(text)
-    error.add_note(text)
 
 
 def body_calls(frame: FrameType) -> tuple[Call, ...]:
