@@ -320,6 +320,18 @@ def test_merging_a_new_object_replaces_a_deleted_row(db, merge):
     assert db.scalar(select(Seat.buyer_id).filter_by(id=old.id)) == 1
 
 
+@only("sqlite")
+@pytest.mark.parametrize("changes", [{}, {"buyer_id": 1}])
+def test_merging_the_object_of_a_deleted_row_fails_and_does_not_insert_it(db, changes):
+    old = db.get(Seat, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    with pytest.raises(StaleDataError, match=r"Seat \(1,\)"), block(db):  # noqa: PT012
+        merged = db.merge(old)
+        for name, value in changes.items():
+            setattr(merged, name, value)
+    assert db.scalar(select(Seat.id).filter_by(id=1)) is None
+
+
 @only("mysql")
 def test_the_reread_leaves_no_snapshot_for_the_body(db):
     buyer = db.get(Buyer, 1)

@@ -12,6 +12,7 @@ from typing import Any
 
 lazy from sqlalchemy import inspect, select, tuple_
 lazy from sqlalchemy.exc import InvalidRequestError
+lazy from sqlalchemy.orm import UserDefinedOption
 lazy from sqlalchemy.orm.attributes import set_committed_value
 lazy from sqlalchemy.orm.exc import StaleDataError
 
@@ -60,6 +61,8 @@ class Reread:
         self.loaded = _loaded(session)
         self._objects = [state.obj() for state in self.loaded]  # The session's own references are weak.
         self._replaced: list[tuple[Any, str, object, object]] = []
+        self._deleted: dict[object, Any] = {}
+        """The state of each object whose row is gone, by a label that `merge` copies to the object that it inserts."""
         self._search_path: str | None = None
 
     def run(self) -> None:
@@ -81,6 +84,9 @@ class Reread:
                     session.execute(_select(mapper, mapper, batch)).unique().all()
             for state, values in old.items():
                 _refresh(session, state, values.keys() - state.dict.keys())
+                if state.deleted:
+                    self._deleted[label := UserDefinedOption()] = state
+                    state.load_options = (*state.load_options, label)
         changed = False
         for state, values in old.items():
             if versions[state] not in (None, _version(state)):
@@ -93,7 +99,11 @@ class Reread:
             self._search_path = self._connection.exec_driver_sql(_SEARCH_PATH).scalar()
 
     def check_flush(self, *_: object) -> None:
-        """Refuse `flag_modified` for a change that was made in place to a value which the reread has replaced."""
+        """Refuse a `merge` that would restore a deleted row, and `flag_modified` for a value that was replaced."""
+        for new in map(inspect, self._session.new if self._deleted else ()):
+            for option in new.load_options:
+                if (merged := self._deleted.get(option, new)) is not new:
+                    raise _conflict(merged)
         for state, name, old, stored in self._replaced:
             history = state.attrs[name].history
             if history.added and not history.deleted and history.added[0] == stored != old:
