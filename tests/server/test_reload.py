@@ -42,8 +42,9 @@ async def running_from(folder):
             yield server
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("replaced", ["the directory", "the files"])
+@pytest.mark.parametrize(
+    ("nodes", "replaced"), [(1, "the directory"), (3, "the directory"), (3, "the files")]
+)
 async def test_a_node_refuses_the_files_of_another_cluster(tmp_path, nodes, replaced):
     folder = new_node(tmp_path / "ours", nodes)
     async with running_from(folder) as server:
@@ -67,13 +68,13 @@ async def test_a_node_refuses_the_files_of_another_cluster(tmp_path, nodes, repl
         assert await service.reload() is None
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
-async def test_every_secret_may_change_at_once(tmp_path, nodes):
-    """A node that has missed every rotation gets such files, and so does one under a restored backup."""
+@pytest.mark.parametrize(("nodes", "options"), [(1, {}), (3, {}), (1, {"client_port": 15225})])
+async def test_every_secret_may_change_at_once(tmp_path, nodes, options):
+    """Missed rotations and a restored backup give a node such files, and so does an edit of a standalone node."""
     folder = new_node(tmp_path / "ours", nodes)
     async with running_from(folder) as server:
         before = server.service.settings.admin_tokens
-        shutil.copy(new_node(tmp_path / "later", nodes) / "node.toml", folder)
+        shutil.copy(new_node(tmp_path / "later", nodes, **options) / "node.toml", folder)
         assert await server.service.reload() is None
         assert server.service.settings.admin_tokens == load_node(folder).settings.admin_tokens != before
 

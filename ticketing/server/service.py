@@ -354,13 +354,16 @@ class Service:
         """Return whether the files were made for a node of another cluster. Blocks on the disk.
 
         No file names its cluster. New secrets alone prove nothing, because a node can miss every rotation, and an old
-        backup can undo them all. But no change of credentials moves a running node or replaces its `state/`.
+        backup can undo them all. But no change of credentials moves a running member or replaces its `state/`. The
+        owner of a standalone node may change its address and its only token in one edit.
         """
         ours, theirs = loaded_secrets(self.settings), loaded_secrets(fresh)
         if not any(ours.values()) or any({*ours[kind]} & {*theirs[kind]} for kind in ours):
             return False
         moved = "cluster.nodes" in changed_keys(self.settings.fixed, fresh.fixed)
-        return moved or _lock_file(self.settings.state_dir) != self._lock_file
+        return (moved and not self.settings.node.standalone) or _lock_file(
+            self.settings.state_dir
+        ) != self._lock_file
 
     async def _watch_files(self) -> None:
         failures = 0
