@@ -45,7 +45,7 @@ _COMPOSE_PAGE = "docs/operations/compose.md"
 _HOST_PAGES = (
     f"{_COMPOSE_PAGE} docs/guides/jobs.md docs/operations/company-ca.md docs/operations/credentials.md"
     " docs/operations/quorum-loss.md docs/operations/replace-a-node.md docs/operations/restart-and-upgrade.md"
-    " docs/operations/runbooks.md docs/operations/troubleshooting.md"
+    " docs/operations/runbooks.md docs/operations/troubleshooting.md UPGRADING.md"
 )
 _KUBERNETES_PAGES = (
     "docs/operations/kubernetes.md docs/reference/kubernetes.md docs/operations/credentials.md"

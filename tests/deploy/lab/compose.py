@@ -7,14 +7,14 @@ from tests.deploy.lab import layers
 from tests.deploy.lab.machines import running_machines
 from tests.deploy.lab.operator import OPERATOR, Operator
 
-IMPORT_BASE_IMAGE = f"""
-cd /srv/base
+IMPORT_BASE_IMAGE = """
+cd /srv/base/{python}
 mkdir root
 for part in [0-9]; do
     tar -cC $part --exclude=./{{dev,usr/share/{{doc,locale,man}},var/lib/apt/lists}}/* \\
         --exclude=./usr/{{bin,lib}}/{{python,systemd}}* . | tar -xC root
 done
-tar -cC root . | docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - python:{layers.PYTHON}-slim
+tar -cC root . | docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - python:{python}-slim
 """
 """No registry is reachable, so the lab's Debian stands in for the base image, without the large parts that it lacks."""
 PURE_PYTHON = {"docker build": "docker build --build-arg COMPILE=0"}
@@ -57,15 +57,18 @@ class ComposeOperator(Operator):
 
 
 @contextlib.contextmanager
-def compose_host(folder, installation, *, compiled):
-    """Yield the operator of a machine that has a checkout and the base image, but no cluster yet."""
+def compose_host(folder, installation, *, compiled, release=None):
+    """Yield the operator of a machine that has a checkout and the base image, but no cluster yet.
+
+    The machine can also build the Dockerfile of the commit `release`, which may need another Python and other pins.
+    """
     top, *lower = installation
-    parts = [
-        layers.debian(),
-        layers.image_python(),
-        layers.pinned_wheels(),
-        *([layers.compiler()] if compiled else []),
-    ]
+    commits = [release, None] if release else [None]
+    additions = [*map(layers.pinned_wheels, commits), *([layers.compiler()] if compiled else [])]
+    bases = {
+        layers.python_version(commit): [layers.debian(), layers.image_python(commit), *additions]
+        for commit in commits
+    }
     # Overlays cannot be nested, so the engine's storage is a plain directory.
     (folder / "storage").mkdir()
     options = (
@@ -73,12 +76,17 @@ def compose_host(folder, installation, *, compiled):
         # runc gives each container a device filter and a keyring.
         "--system-call-filter=bpf @keyring",
         f"--bind={folder}/storage:/var/lib/docker",
-        *(f"--bind-ro={part}:/srv/base/{number}" for number, part in enumerate(parts)),
+        *(
+            f"--bind-ro={part}:/srv/base/{python}/{number}"
+            for python, parts in bases.items()
+            for number, part in enumerate(parts)
+        ),
     )
     with running_machines(folder, [OPERATOR], [top, layers.docker(), *lower], options) as machines:
         machine = machines[OPERATOR]
         machine.check("useradd --create-home --groups docker user")
         layers.copy_source(machine.path("/home/user/ticketing"))
         machine.check("chown -R user: ~user")
-        machine.check(IMPORT_BASE_IMAGE)
+        for python in bases:
+            machine.check(IMPORT_BASE_IMAGE.format(python=python))
         yield ComposeOperator(machines)

@@ -21,7 +21,6 @@ from tests.support.source_tree import PROJECT, copy_sources
 
 CACHE = Path(os.environ.get("TICKETING_TESTS_CACHE", "/var/cache/ticketing-tests"))
 RELEASE = "bookworm"
-PYTHON = re.search(r"FROM python:([\d.]+)-slim", (PROJECT / "Dockerfile").read_text())[1]
 PACKAGES = "ca-certificates,dbus,iproute2,openssh-client,openssh-server,sudo,systemd,systemd-sysv"
 COMPOSE = "docker-compose=5"
 KUBELET_PACKAGES = "catatonit containerd containernetworking-plugins runc"
@@ -136,41 +135,51 @@ def debian():
     return cached("debian", (RELEASE, PACKAGES), build)
 
 
+def _source(name, commit):
+    if not commit:
+        return (PROJECT / name).read_text()
+    return run("git", "-c", "safe.directory=*", "show", f"{commit}:{name}", cwd=PROJECT)
+
+
+def python_version(commit=None):
+    """Return the version of Python in the Dockerfile of the working tree, or of a commit."""
+    return re.search(r"FROM python:([\d.]+)-slim", _source("Dockerfile", commit))[1]
+
+
 def wheels():
     """Lets `pip install .` work without a network."""
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    return cached("wheels", (PYTHON, wanted), lambda root: _download_wheels(root, *wanted))
+    python = python_version()
+    return cached("wheels", (python, wanted), lambda root: _download_wheels(root, python, *wanted))
 
 
-def pinned_wheels():
+def pinned_wheels(commit=None):
     """Lets the Dockerfile get its pinned packages without a network."""
-    pins = PROJECT / "constraints.txt"
+    python, pins = python_version(commit), _source("constraints.txt", commit)
 
     def build(root):
-        _download_wheels(root, "--no-deps", "--requirement", pins)
+        _download_wheels(root, python, "--no-deps", *re.findall(r"(?m)^\w.*", pins))
 
-    return cached("pinned", (PYTHON, pins.read_text()), build)
+    return cached("pinned", (python, pins), build)
 
 
-def image_python():
+def image_python(commit=None):
     """The Dockerfile's version of Python, in /usr/local as in the real base image."""
-
-    def build(root):
-        _from_conda_forge(root, "/usr/local", f"python={PYTHON}")
-
-    return cached("python", PYTHON, build)
+    python = python_version(commit)
+    return cached("python", python, lambda root: _from_conda_forge(root, "/usr/local", f"python={python}"))
 
 
 def host_python():
     """Python where set-up.md installs it on Debian 12."""
+    python = python_version()
 
     def build(root):
-        _from_conda_forge(root, "/opt/python", f"python={PYTHON}")
+        _from_conda_forge(root, "/opt/python", f"python={python}")
         (root / "usr/local/bin").mkdir(parents=True)
-        (root / f"usr/local/bin/python{PYTHON}").symlink_to(f"/opt/python/bin/python{PYTHON}")
+        (root / f"usr/local/bin/python{python}").symlink_to(f"/opt/python/bin/python{python}")
 
-    return cached("host-python", PYTHON, build)
+    return cached("host-python", python, build)
 
 
 def _from_conda_forge(root, prefix, *packages):
@@ -180,8 +189,8 @@ def _from_conda_forge(root, prefix, *packages):
     run("micromamba", "create", "--yes", *place, "--override-channels", "--channel", "conda-forge", *packages)
 
 
-def _download_wheels(root, *wanted):
-    options = ("--python-version", PYTHON, "--only-binary", ":all:", "--dest", root / "srv/wheels")
+def _download_wheels(root, python, *wanted):
+    options = ("--python-version", python, "--only-binary", ":all:", "--dest", root / "srv/wheels")
     run(sys.executable, "-m", "pip", "download", *options, *wanted)
     write(root, {"/etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n"})
 
@@ -244,8 +253,14 @@ def copy_source(target, commit=None):
 
 
 def installed(root, commands, commit=None):
-    """Run the installation commands in a checkout, once for all machines. Return all layers, the top one first."""
+    """Run the installation commands in a checkout, once for all machines. Return all layers, the top one first.
+
+    A commit is installed with the Python of its own image, so that an upgrade must change the interpreter.
+    """
     lower = [wheels(), host_python(), debian()]
+    if commit:
+        lower = [pinned_wheels(commit), image_python(commit), *lower]
+        commands = commands.replace(f"python{python_version()}", f"python{python_version(commit)}")
     copy_source(root / "srv/checkout", commit)
     in_overlay(lower, root, f"cd /srv/checkout\n{commands}", "--net")
     return [root, *lower]

@@ -90,6 +90,10 @@ class Operator:
             lambda status: status["served"] and not status["faults"], "the cluster is healthy"
         )
 
+    def versions(self):
+        """Return the versions that the nodes of the healthy cluster run."""
+        return {node["version"] for node in self.healthy()["nodes"]}
+
     def fencing_token(self):
         token = self.run("acquire probe --wait 30 --lease 20")["token"]
         self.run(f"release probe {token}")

@@ -1,13 +1,13 @@
-"""The upgrade of compose.md. It has its own file, because compiling the image takes many minutes."""
+"""The upgrade of compose.md, and its rollback. It has its own file, because compiling the image takes many minutes."""
 
 import pytest
 
 from tests.deploy.lab.compose import PURE_PYTHON, compose_host
-from tests.support.releases import LAST_RELEASE
+from tests.support.releases import LAST_RELEASE, LAST_VERSION
 from ticketing import __version__
 
 START_THE_RELEASE = """
-docker build --build-arg COMPILE=0 -t ticketing:local released
+docker build --build-arg COMPILE=0 -t ticketing:local -t ticketing:released released
 ticketing init --host node-1 --host node-2 --host node-3
 ticketing deploy compose
 cd ticketing-cluster/deploy/compose
@@ -16,9 +16,12 @@ docker compose --profile nodes up -d
 
 
 @pytest.mark.parametrize("compiled", [True, False])
-def test_upgrade_loses_no_lock(installation, tmp_path_factory, compiled):
+def test_upgrade_and_rollback_lose_no_lock(installation, tmp_path_factory, compiled):
     with compose_host(
-        tmp_path_factory.mktemp("machines"), installation(LAST_RELEASE), compiled=compiled
+        tmp_path_factory.mktemp("machines"),
+        installation(LAST_RELEASE),
+        compiled=compiled,
+        release=LAST_RELEASE,
     ) as operator:
         operator.within_s = 3600
         operator.machine.check("cp -r /srv/checkout released", user=operator.user)
@@ -27,6 +30,11 @@ def test_upgrade_loses_no_lock(installation, tmp_path_factory, compiled):
         before = operator.healthy()
         with operator.client():
             operator.follow("compose", "Upgrade", None if compiled else PURE_PYTHON)
+            assert operator.versions() == {__version__}
+            operator.shell("docker tag ticketing:local ticketing:new")
+            for tag, version in (("released", LAST_VERSION), ("new", __version__)):
+                operator.shell(f"docker tag ticketing:{tag} ticketing:local; ./rollout.sh")
+                assert operator.versions() == {version}
             with operator.finishing_the_upgrade():
                 operator.shell("docker compose run --rm cli finish-upgrade --yes")
         assert operator.healthy()["domain"] == before["domain"]

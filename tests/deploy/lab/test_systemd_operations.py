@@ -1,5 +1,7 @@
 """The procedures of the operations manual, each on a new cluster under systemd."""
 
+import re
+
 import pytest
 
 from tests.deploy.lab import layers
@@ -11,8 +13,8 @@ from tests.deploy.lab.operator import (
     UNHEALTHY,
     UNREACHABLE,
 )
-from tests.support.releases import LAST_RELEASE
-from tests.support.runbook import commands
+from tests.support.releases import LAST_RELEASE, LAST_VERSION
+from tests.support.runbook import commands, section
 from ticketing import __version__
 
 GENERATED_UNIT = "/root/ticketing-cluster/deploy/systemd/ticketing@.service"
@@ -32,13 +34,36 @@ def assert_retired(host, name):
     assert host.unit(f"ticketing@{name}", "ExecMainStatus") == str(REMOVED)
 
 
-def test_upgrade_loses_no_lock(systemd_cluster):
+def restart_into(operator, commit=None, change=None):
+    """Follow the upgrade's commands with a checkout of the working tree, or of a commit."""
+    for machine in operator.machines.values():
+        if machine.is_on:
+            machine.check("rm -rf checkout")
+            layers.copy_source(machine.path("/root/checkout"), commit)
+    operator.follow("restart-and-upgrade", "Upgrade", change)
+
+
+def with_new_python():
+    """Return the change that runs the command of the upgrade notes before each `pip install`."""
+    (move,) = re.findall(r"(?m)^    (.*)", section("UPGRADING.md", "Move a host to Python 3.15"))
+    here, there = (f"/opt/ticketing/bin/pip install {home}/checkout" for home in "~.")
+    return {here: f"{move} && {here}", there: f"'{move} && {there}'"}
+
+
+def test_upgrade_to_a_new_python_and_rollback_lose_no_lock(systemd_cluster):
     with systemd_cluster(LAST_RELEASE) as operator, operator.client():
+        operator.within_s = 900  # One command installs every dependency on three hosts.
         before = operator.healthy()
-        for machine in operator.machines.values():
-            if machine.is_on:
-                layers.copy_source(machine.path("/root/checkout"))
-        operator.follow("restart-and-upgrade", "Upgrade")
+        layers.copy_source(operator.machine.path("/root/checkout"))
+        assert (
+            "requires a different Python"
+            in operator.try_shell("/opt/ticketing/bin/pip install ~/checkout").stderr
+        )
+        restart_into(operator, change=with_new_python())
+        assert operator.versions() == {__version__}
+        restart_into(operator, LAST_RELEASE)
+        assert operator.versions() == {LAST_VERSION}
+        restart_into(operator)
         with operator.finishing_the_upgrade():
             operator.follow("restart-and-upgrade", "Finish the upgrade")
         after = operator.healthy()
