@@ -93,6 +93,10 @@ class KubernetesOperator(Operator):
         assert done.returncode == 0, done
         return json.loads(done.stdout)
 
+    def secret_file(self, secret, key):
+        """Return a file of one of the chart's Secrets."""
+        return base64.b64decode(self.get(f"secret ticketing-{secret}")["data"][key])
+
     def pods(self):
         """Return the pods of the cluster's nodes by name."""
         prefix, pods = self.pod.rstrip("12345"), self.get("pods")["items"]

@@ -1,16 +1,13 @@
 """kubernetes.md: what a release repairs by itself. Each test has its own release."""
 
-import base64
 import datetime
 import json
 import time
 
 import pytest
 
-from tests.deploy.lab import layers
 from tests.deploy.lab.kubernetes.operator import ADMIN, CHANGE, CHART, SMALL, is_ready, own_namespace
 from tests.deploy.lab.machines import wait_for
-from tests.support.releases import LAST_RELEASE
 from ticketing.config.issuing import make_ca, make_node_certificate
 
 INSTALL = f"helm install ticketing {CHART} --set image=registry.example/ticketing:1 {SMALL}"
@@ -43,10 +40,6 @@ print(run_blocking(access, lambda client: client.text(access.nodes[2][1], "/metr
 def operator(lab):
     with own_namespace(lab) as operator:
         yield operator
-
-
-def secret_file(operator, secret, key):
-    return base64.b64decode(operator.get(f"secret ticketing-{secret}")["data"][key])
 
 
 def test_corrected_image_reaches_every_pod(operator):
@@ -95,30 +88,6 @@ def test_release_that_was_scaled_to_zero_serves_again_and_blocks_no_eviction_mea
     operator.wait_for_pods()
     assert operator.healthy()["domain"] != domain
     assert operator.fencing_token() > token
-
-
-def test_majority_recovers_from_a_power_cut_without_its_third_worker(operator):
-    operator.wait_until_alone()
-    operator.shell(f"{INSTALL} --set settings.cluster.recover_with=majority --wait")
-    operator.pod, workers = "ticketing-node-2", operator.workers()
-    # The first cover includes the wait for old leases, which the chart ends a moment later.
-    operator.wait_for(lambda status: status["majority_recovery"]["wait_s"] <= 30, "the wait is short")
-    domain, token = operator.healthy()["domain"], operator.fencing_token()
-    try:
-        for worker in workers.values():
-            operator.machines[worker].power_off()
-        for pod in ("ticketing-node-2", "ticketing-node-3"):
-            operator.machines[workers[pod]].power_on()
-        status = f"{operator.ticketing} status"
-        wait_for(lambda: not operator.try_shell(status, quiet=True).returncode, "two nodes serve", 240)
-        operator.wait_for(lambda status: status["served"] and status["domain"] != domain, "two nodes recover")
-        held = operator.run("acquire seat --wait 30 --lease 250")["token"]
-        assert int(held) > token
-    finally:
-        operator.lab.repair()
-    operator.wait_for_pods()
-    assert operator.healthy()["redundancy"] == 1
-    operator.run(f"release seat {held}")
 
 
 def test_waiting_rollout_ends_at_its_deadline_or_without_a_network_and_keeps_the_locks(operator):
@@ -190,7 +159,7 @@ def test_applications_follow_a_new_ca_in_the_users_secret(operator):
     with operator.client():
         ca = issue()
         operator.wait_for_log("and the previous one")
-        wait_for(lambda: secret_file(operator, "client", "client.ca.pem") == ca, "only the new CA is left")
+        wait_for(lambda: operator.secret_file("client", "client.ca.pem") == ca, "only the new CA is left")
         read = "kubectl exec client -- cat /etc/ticketing/client.ca.pem"
         wait_for(lambda: ca.decode() in operator.try_shell(read, quiet=True).stdout, "the mount follows")
         operator.shell("kubectl exec client -- ticketing acquire seat")
@@ -206,36 +175,26 @@ def test_wrong_storage_class_is_named_with_a_remedy_that_works(operator):
     operator.wait_for_log("form --first")
 
 
-def test_last_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(operator):
-    version = "last"
-    operator.lab.load({version: []}, LAST_RELEASE)
-    layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
-    operator.follow(
-        "kubernetes",
-        "Install",
-        {
-            CHART: f"~/released/ticketing/deploy/chart {SMALL}",
-            "ticketing:1 --wait": f"ticketing:{version} --wait",
-        },
-    )
-    client = operator.get("secret ticketing-client")["data"]
-    with operator.client():
-        operator.follow("kubernetes", "Upgrade", {"--wait": "--set settings.history.enabled=false --wait"})
-    assert operator.images() == {"2"}
-    assert operator.get("secret ticketing-client")["data"] == client
-    settings = secret_file(operator, "nodes", "node-1.toml")
-    assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (True, True)
-    assert "error" not in operator.shell("kubectl logs deploy/ticketing-admin")
-    assert operator.pods()[operator.pod]["spec"]["terminationGracePeriodSeconds"] == 640
-    with operator.client():
-        operator.shell(
-            f"helm upgrade ticketing {CHART} --set image=registry.example/ticketing:2 {SMALL} --wait"
-        )
-        operator.shell("helm rollback ticketing 1 --wait")
-    assert operator.images() == {version}
-    with operator.client():
-        operator.follow("kubernetes", "Upgrade")
-        pods = operator.pod_ids()
-        with operator.finishing_the_upgrade():
-            operator.follow("kubernetes", "Finish the upgrade")
-        assert operator.pod_ids() == pods
+def test_majority_recovers_from_a_power_cut_without_its_third_worker(operator):
+    """This comes last, because the tests after it would wait for all other files too."""
+    operator.wait_until_alone()
+    operator.shell(f"{INSTALL} --set settings.cluster.recover_with=majority --wait")
+    operator.pod, workers = "ticketing-node-2", operator.workers()
+    # The first cover includes the wait for old leases, which the chart ends a moment later.
+    operator.wait_for(lambda status: status["majority_recovery"]["wait_s"] <= 30, "the wait is short")
+    domain, token = operator.healthy()["domain"], operator.fencing_token()
+    try:
+        for worker in workers.values():
+            operator.machines[worker].power_off()
+        for pod in ("ticketing-node-2", "ticketing-node-3"):
+            operator.machines[workers[pod]].power_on()
+        status = f"{operator.ticketing} status"
+        wait_for(lambda: not operator.try_shell(status, quiet=True).returncode, "two nodes serve", 240)
+        operator.wait_for(lambda status: status["served"] and status["domain"] != domain, "two nodes recover")
+        held = operator.run("acquire seat --wait 30 --lease 250")["token"]
+        assert int(held) > token
+    finally:
+        operator.lab.repair()
+    operator.wait_for_pods()
+    assert operator.healthy()["redundancy"] == 1
+    operator.run(f"release seat {held}")

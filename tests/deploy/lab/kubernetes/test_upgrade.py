@@ -2,8 +2,11 @@
 
 import contextlib
 
-from tests.deploy.lab.kubernetes.operator import CHANGE, is_ready
+from tests.deploy.lab import layers
+from tests.deploy.lab.kubernetes.operator import ADMIN, CHANGE, CHART, SMALL, is_ready, own_namespace
 from tests.deploy.lab.machines import wait_for
+from tests.support.releases import LAST_RELEASE, LAST_VERSION
+from ticketing import __version__
 
 
 @contextlib.contextmanager
@@ -16,6 +19,67 @@ def rollout(operator):
         assert not set(pods.values()) & set(operator.pod_ids().values())
         assert all(map(is_ready, operator.pods().values()))
     assert operator.node_ids() == nodes
+
+
+def wait_until_one_pod_crashes(operator, before):
+    """The rollout must stop at the first pod. `before` has the pods' earlier ids."""
+
+    def crashes():
+        status = operator.pods().get("ticketing-node-3", {}).get("status", {})
+        return max((each["restartCount"] for each in status.get("containerStatuses", ())), default=0)
+
+    wait_for(lambda: crashes() >= 2, "the new pod crashes repeatedly")
+    assert replaced(operator, before) == ["ticketing-node-3"]
+
+
+def replaced(operator, before):
+    return [name for name, found in operator.pod_ids().items() if found != before[name]]
+
+
+def install_the_last_release(operator):
+    operator.lab.load({"last": []}, LAST_RELEASE)
+    layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
+    operator.follow(
+        "kubernetes",
+        "Install",
+        {CHART: f"~/released/ticketing/deploy/chart {SMALL}", "ticketing:1 --wait": "ticketing:last --wait"},
+    )
+    operator.shell(f"{ADMIN} token add --name billing")
+
+
+def test_last_release_upgrades_rolls_back_and_finishes_with_its_locks_and_its_settings(lab):
+    """This comes first, so that the other tests' release does not run beside it."""
+    with own_namespace(lab) as operator:
+        install_the_last_release(operator)
+        client, nodes = operator.get("secret ticketing-client")["data"], operator.node_ids()
+        with operator.client("billing"):
+            operator.follow(
+                "kubernetes", "Upgrade", {"--wait": "--set settings.history.enabled=false --wait"}
+            )
+            assert (operator.images(), operator.versions()) == ({"2"}, {__version__})
+            assert operator.get("secret ticketing-client")["data"] == client
+            settings = operator.secret_file("nodes", "node-1.toml")
+            assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (True, True)
+            assert "error" not in operator.shell("kubectl logs deploy/ticketing-admin")
+            assert operator.pods()[operator.pod]["spec"]["terminationGracePeriodSeconds"] == 640
+
+            operator.shell(
+                f"helm upgrade ticketing {CHART} --set image=registry.example/ticketing:2 {SMALL} --wait"
+            )
+            operator.shell("helm rollback ticketing 1 --wait")
+            assert (operator.images(), operator.versions()) == ({"last"}, {LAST_VERSION})
+
+            operator.follow("kubernetes", "Upgrade")
+            pods = operator.pod_ids()
+            with operator.finishing_the_upgrade():
+                operator.follow("kubernetes", "Finish the upgrade")
+            assert (operator.pod_ids(), operator.node_ids()) == (pods, nodes)
+
+            # The page warns of this rollback, and names the repair.
+            operator.follow("kubernetes", "Roll back", {" --wait": ""})
+            wait_until_one_pod_crashes(operator, pods)
+            operator.follow("kubernetes", "Upgrade")
+            assert (replaced(operator, pods), operator.versions()) == (["ticketing-node-3"], {__version__})
 
 
 def test_upgrade_and_rollback_lose_no_lock(operator):
@@ -43,21 +107,13 @@ def test_rollback_during_a_rollout_stops_no_second_node(operator):
 
 
 def test_broken_image_stops_the_rollout_at_one_pod(operator):
-    def replaced():
-        return [name for name, found in operator.pod_ids().items() if found != before[name]]
-
-    def crashes():
-        status = operator.pods().get("ticketing-node-3", {}).get("status", {})
-        return max((each["restartCount"] for each in status.get("containerStatuses", ())), default=0)
-
     before = operator.pod_ids()
     with operator.client():
         broken = {"ticketing:2 --wait": "ticketing:broken --wait --timeout 15s && exit 1 || true"}
         assert "UPGRADE FAILED" in operator.follow("kubernetes", "Upgrade", broken)
-        wait_for(lambda: crashes() >= 2, "the broken pod crashes repeatedly")
-        assert replaced() == ["ticketing-node-3"]
+        wait_until_one_pod_crashes(operator, before)
         operator.follow("kubernetes", "Roll back")
-        assert (replaced(), operator.images()) == (["ticketing-node-3"], {"1"})
+        assert (replaced(operator, before), operator.images()) == (["ticketing-node-3"], {"1"})
     operator.healthy()
 
 
