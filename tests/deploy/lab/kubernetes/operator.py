@@ -47,6 +47,8 @@ class KubernetesOperator(Operator):
     """The pod in which the test runs its own `ticketing` commands."""
     at_directory = IN_ADMIN_POD
     """Precedes a command that needs the cluster directory."""
+    undo_scale = f"{CHANGE} --force-conflicts --wait"
+    """A second `kubectl scale` would keep the number of pods as kubectl's field, which Helm then refuses to change."""
 
     def __init__(self, lab, turn):
         super().__init__(lab.hosts)
@@ -206,7 +208,7 @@ class KubernetesOperator(Operator):
         self.shell(f"kubectl scale statefulset/{self._stateful_set} --replicas 2")
         self.wait_for_pods(2)
         yield
-        self.shell(f"kubectl scale statefulset/{self._stateful_set} --replicas 3")
+        self.shell(self.undo_scale)
         self.wait_for_pods()
 
     @property
@@ -286,6 +288,7 @@ class ManifestOperator(KubernetesOperator):
 
     pod = "node-1"
     at_directory = ""
+    undo_scale = "kubectl scale statefulset/node --replicas 3"
 
 
 def is_ready(pod):
