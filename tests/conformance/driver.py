@@ -19,6 +19,7 @@ from ticketing.client import (
     BrokerClosed,
     InvalidInputError,
     KeyState,
+    LeaseLost,
     OnceResult,
     Ticket,
     TicketBroker,
@@ -321,9 +322,11 @@ class Driver:
     async def _release(self, call: Call) -> dict[str, Any]:
         ticket = self._ticket(call)
         if block := self._blocks.get(call["ticket"]):
-            held = not ticket.lost
-            await block.aclose()
-            return {"released": held}
+            try:
+                await block.aclose()
+            except LeaseLost:
+                return {"released": False}
+            return {"released": True}
         return {"released": await ticket.release()}
 
     async def _extend(self, call: Call) -> dict[str, Any]:
