@@ -28,7 +28,7 @@ AREAS = {
     "ticketing/tui/* tests/tui/*": "released-commands|oldest-dependencies",
     "ticketing/cli/* ticketing/console/* ticketing/advice/* ticketing/admin/*"
     " tests/cli/* tests/console/* tests/admin/*": (
-        f"released-(commands|interfaces)|exhaustive-(virtual|rest)|systemd-and-compose|wine|{_FIRST_STEPS}"
+        f"released-(commands|interfaces)|exhaustive-(virtual|rest)|systemd-and-compose|{_FIRST_STEPS}"
     ),
     "ticketing/operate/* tests/operate/*": f"released-commands|exhaustive-(virtual|rest)|{_LABS}|{_FIRST_STEPS}",
     "ticketing/deploy/* tests/deploy/* Dockerfile": f"released-commands|exhaustive-(virtual|rest)|{_LABS}",
@@ -36,7 +36,6 @@ AREAS = {
     "ticketing/client/* ticketing/testing/* *_ticketing/*"
     " tests/client/* tests/testing/* tests/libraries/frameworks/*": (
         "released-(commands|interfaces|python|fencing|conformance)|exhaustive-.*|simulator|new-seeds|mutants-match"
-        "|wine"
     ),
     "ticketing/fencing/* tests/fencing/*": "released-fencing|exhaustive-rest",
     "clients/rust/* tests/libraries/rust/*": f"released-rust|{_LIBRARY}",

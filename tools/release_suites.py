@@ -116,13 +116,5 @@ SUITES = [
     _lab("kubernetes-workers", 30, f"test-kubernetes TESTS={_WORKERS}", _KUBERNETES_PAGES),
     _lab("machines", 30, "test-machines"),
     Suite("imitated-mac", 2, _ALL, "make test-macos", "root ip cc", _FIRST_STEPS),
-    Suite(
-        "wine",
-        5,
-        _ALL,
-        ".ci/install-packages wine && make test-windows",
-        "root micromamba",
-        f"{_FIRST_STEPS} clients/python/README.md",
-    ),
     Suite("oldest-dependencies", 4, _ALL, ".ci/install-packages && make test-bounds", "root", _FIRST_STEPS),
 ]

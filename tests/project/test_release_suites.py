@@ -28,7 +28,6 @@ SOURCES = {
     "kubernetes.*": "deploy/lab/kubernetes",
     "machines": "deploy/lab/emulated",
     "imitated-mac": "macos server cli/inspect/test_form.py",
-    "wine": "libraries/windows",
     "oldest-dependencies": "project/docs/test_first_steps.py",
 }
 """For each pattern of suite names, what the Makefile runs in tests/."""
@@ -109,7 +108,7 @@ def test_a_sample_voids_only_the_readers_of_its_page(page: str, others: list[str
 
 def test_a_typo_in_the_readme_costs_under_twenty_minutes_beyond_ci() -> None:
     voided = [suite for suite in SUITES if prose_voids("README.md", suite) and suite.name != "ci"]
-    assert [suite.name for suite in voided] == ["imitated-mac", "wine", "oldest-dependencies"]
+    assert [suite.name for suite in voided] == ["imitated-mac", "oldest-dependencies"]
     assert sum(suite.minutes for suite in voided) < 20
 
 
