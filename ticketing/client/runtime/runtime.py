@@ -21,7 +21,7 @@ Invariants, each tested in tests/client/lifecycle or tests/libraries/frameworks:
 4. Queued releases and cancels, and the extension of an entered block, continue if any application loop blocks, stops
    or closes.
 5. A forked child sends nothing on the parent's sockets or about the parent's tickets. It starts its own runtime.
-6. A lease lost inside a block is reported on exit: `Ticket` logs a warning, and `Lock` also raises `LeaseLost`.
+6. A lease lost inside a block is reported on exit, by a logged warning and by `LeaseLost`.
 7. A loop's unread acquires of one key use one dispatcher, because two sessions would not keep their order.
 """
 
