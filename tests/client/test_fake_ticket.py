@@ -7,8 +7,10 @@ from unittest.mock import create_autospec
 
 import pytest
 
-from ticketing import FakeTicket, LockTimeout, Ticket, TicketBroker, TicketError
+from ticketing import FakeTicket, LeaseLost, LockTimeout, Ticket, TicketBroker, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks, create_marks
+
+LOSS = r"the lease of 'a' \(token 7\) was lost inside the block"
 
 
 def test_it_replaces_every_public_member():
@@ -28,11 +30,29 @@ def test_a_block_releases_it():
 
 
 async def test_losing_it_wakes_a_waiter():
-    async with FakeTicket() as ticket:
-        asyncio.get_running_loop().call_soon(ticket.lose)
-        assert await ticket.lost
-        assert not await ticket.extend()
-        assert not await ticket.release()
+    ticket = FakeTicket()
+    asyncio.get_running_loop().call_soon(ticket.lose)
+    assert await ticket.lost
+    assert not await ticket.extend()
+    assert not await ticket.release()
+
+
+async def test_its_block_raises_after_a_loss():
+    with pytest.raises(LeaseLost, match=LOSS), FakeTicket("a", token=7) as ticket:
+        ticket.lose()
+    assert ticket.released
+
+    with pytest.raises(LeaseLost, match=LOSS):
+        async with FakeTicket("a", token=7) as ticket:
+            ticket.lose()
+    assert ticket.released
+
+
+def test_a_loss_is_a_note_on_the_blocks_own_error():
+    ticket = FakeTicket("a", token=7)
+    ticket.lose()
+    with pytest.raises(KeyError, match=LOSS), ticket:
+        raise KeyError("seat")
 
 
 def test_fencing_accepts_it():

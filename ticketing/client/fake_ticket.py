@@ -11,7 +11,7 @@ from ticketing.client.errors import TicketError, TicketErrorKind
 from ticketing.client.options import arguments
 from ticketing.client.options.arguments import Seconds
 from ticketing.client.system.awaited import must_be_awaited
-from ticketing.client.ticket import Lost, Ticket
+from ticketing.client.ticket import Lost, Ticket, report_loss
 
 _POLL_S = 0.005
 
@@ -19,6 +19,7 @@ _POLL_S = 0.005
 class FakeTicket(Ticket):
     """A ticket that locks nothing. Pass it to code that takes a `Ticket`, and call `lose` to end its lease.
 
+    Like a real ticket's block, its block then raises `LeaseLost` at its end, or adds a note to the block's own error.
     Its lease never runs out by itself. To test waiting or exclusion, use a real node from `ticketing.testing`.
     """
 
@@ -140,11 +141,15 @@ class FakeTicket(Ticket):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+        report_loss(self, error)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        self.__exit__(kind, error, trace)
+
+    def _cause_of_loss(self) -> str:
+        return ""
 
 
 class _FakeLost(Lost):
