@@ -332,6 +332,18 @@ def test_merging_the_object_of_a_deleted_row_fails_and_does_not_insert_it(db, ch
     assert db.scalar(select(Seat.id).filter_by(id=1)) is None
 
 
+@only("sqlite")
+@pytest.mark.parametrize("name", ["buyer_id", "buyer", "view"])
+@pytest.mark.parametrize("model", [Seat, Box])
+def test_an_object_that_the_session_inserted_says_that_its_row_is_deleted(db, model, name):
+    db.add(old := model(id=3, buyer_id=1))
+    last_holder(db, "DELETE FROM box WHERE id = 3", "DELETE FROM seat WHERE id = 3")
+    with pytest.raises(StaleDataError, match=r"\(3,\)"), block(db):  # noqa: PT012
+        with pytest.raises(ObjectDeletedError):
+            getattr(old, name)
+        db.merge(old)
+
+
 @only("mysql")
 def test_the_reread_leaves_no_snapshot_for_the_body(db):
     buyer = db.get(Buyer, 1)

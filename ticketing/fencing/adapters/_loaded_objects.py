@@ -87,6 +87,8 @@ class Reread:
                 if state.deleted:
                     self._deleted[label := UserDefinedOption()] = state
                     state.load_options = (*state.load_options, label)
+                    if not state.load_path.path:  # Options need a path, which only a query sets.
+                        state.load_path = state.load_path[state.mapper]
         changed = False
         for state, values in old.items():
             if versions[state] not in (None, _version(state)):
