@@ -20,6 +20,7 @@ final class HazelcastCaller implements Caller {
 
   private final List<CPSubsystem> members;
   private final Map<String, CPSubsystem> byGroup = new ConcurrentHashMap<>();
+  private final Map<String, Mutex> kept = new HashMap<>();
 
   HazelcastCaller(List<String> addresses) {
     members = addresses.stream().map(HazelcastCaller::connect).toList();
@@ -36,6 +37,11 @@ final class HazelcastCaller implements Caller {
   public Mutex mutex(String key) {
     String group = key.contains("@") ? key.substring(key.indexOf('@')) : "";
     return Mutex.of(byGroup.computeIfAbsent(group, this::choose).getLock(key));
+  }
+
+  @Override
+  public Mutex kept(String key) {
+    return kept.computeIfAbsent(key, this::mutex);
   }
 
   /** No API names a group's leader, but its quickest answer is a round trip ahead. */

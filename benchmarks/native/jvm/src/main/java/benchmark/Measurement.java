@@ -41,7 +41,7 @@ final class Measurement {
     List<Callable<LongStream>> loops = new ArrayList<>();
     for (String key : keys) {
       Caller caller = callers.get(loops.size());
-      Caller.Mutex mutex = caller.mutex(key);
+      Caller.Mutex mutex = caller.kept(key);
       loops.add(() -> repeat(caller, key, mutex));
     }
     began = System.nanoTime();
