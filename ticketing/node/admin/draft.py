@@ -23,6 +23,8 @@ class Draft:
     def __init__(self, outcome: int) -> None:
         self.outcome = outcome
         self.keys: list[bytes] = []
+        self._shared_keys: dict[bytes, bytes] = {}
+        """A key that recurs is kept once, so the memory of its other copies is reused while it is cached."""
         self.labels: list[str] = []
         self.leases: list[int] = []
         self.details: list[object] = []
@@ -40,19 +42,21 @@ class Draft:
         """Add at least one grant, each until its `wall_ms`. The loop seldom calls, to be fast in both builds."""
         keys, labels, leases, waits = self.keys, self.labels, self.leases, self.waits
         token_steps, start_steps, end_steps = self.token_steps, self.start_steps, self.end_steps
-        next_steps, last_token = self.next_steps, self.last_token
+        next_steps, last_token, shared_keys = self.next_steps, self.last_token, self._shared_keys
         token, start_ms, end_ms, next_token = self._previous
         if not keys:
             self.granted_ms = ends[0].held.granted_wall_ms
             self.first_ms = max(self.granted_ms, ends[0].wall_ms)
         self.details += [None] * len(ends)
-        self.limits += [0] * len(ends)
+        zeros = [0] * len(ends)
+        for usually_zero in (self.limits, start_steps, end_steps, next_steps):
+            usually_zero.extend(zeros)
         for end in ends:
-            held = end.held
+            held, at = end.held, len(keys)
             if held.plain:
-                keys.append(held.key)
+                keys.append(shared_keys.setdefault(held.key, held.key))
             else:
-                self.details[len(keys)], self.limits[len(keys)] = details_of(held), permit_limit(held.limit)
+                self.details[at], self.limits[at] = details_of(held), permit_limit(held.limit)
                 keys.append(b" ".join(held.keys))
             labels.append(held.label)
             leases.append(held.lease)
@@ -62,27 +66,21 @@ class Draft:
             if token > last_token:
                 last_token = token
             # Neighbours usually came in one log entry, so they share the next three values.
-            if held.granted_wall_ms == start_ms:
-                start_steps.append(0)
-            else:
-                start_steps.append(held.granted_wall_ms - start_ms)
+            if held.granted_wall_ms != start_ms:
+                start_steps[at] = held.granted_wall_ms - start_ms
                 start_ms = held.granted_wall_ms
                 if start_ms < self.granted_ms:
                     self.granted_ms = start_ms
             until_ms = end.wall_ms if end.wall_ms > start_ms else start_ms  # noqa: FURB136
-            if until_ms == end_ms:
-                end_steps.append(0)
-            else:
-                end_steps.append(until_ms - end_ms)
+            if until_ms != end_ms:
+                end_steps[at] = until_ms - end_ms
                 end_ms = until_ms
                 if end_ms < self.first_ms:
                     self.first_ms = end_ms
                 if end_ms > self.last_ms:
                     self.last_ms = end_ms
-            if end.next_token == next_token:
-                next_steps.append(0)
-            else:
-                next_steps.append(end.next_token - next_token)
+            if end.next_token != next_token:
+                next_steps[at] = end.next_token - next_token
                 next_token = end.next_token
                 if next_token > self.next_token:
                     self.next_token = next_token
@@ -91,6 +89,12 @@ class Draft:
     def single_keys(self) -> list[bytes]:
         """Return the keys, with each key of a key set by itself."""
         return b" ".join(self.keys).split(b" ") if any(self.details) else self.keys
+
+    def distinct_keys(self) -> list[bytes]:
+        """Return each of the `single_keys` once."""
+        if self._shared_keys and not any(self.details):
+            return list(self._shared_keys)
+        return list(dict.fromkeys(self.single_keys()))
 
 
 def draft_of(columns: Columns) -> Draft:

@@ -21,8 +21,8 @@ def key_sum(key: bytes) -> tuple[int, bytes]:
 
 
 def key_sums(keys: list[bytes], *, compressed: bool) -> dict[int, bytes]:
-    """Return the checksums of a block's keys by bucket. Within a bucket they have no order."""
-    sums = list(map(crc32, dict.fromkeys(keys)))
+    """Return the checksums of a block's distinct keys by bucket. Within a bucket they have no order."""
+    sums = list(map(crc32, keys))
     if len(sums) <= FEW_KEYS or not compressed:
         return {SHARED_BUCKET: _packed(sums)}
     buckets: list[list[int]] = [[] for _ in range(SHARED_BUCKET)]

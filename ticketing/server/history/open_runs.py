@@ -35,8 +35,9 @@ class OpenRun:
         """The key's ends in the earlier runs of this round."""
         self._framed = 0
         self.first_token = TOKEN_LIMIT
-        self.values: list[int] = []
-        """The fields of the ends that are in no frame, end by end."""
+        self.values = [0] * _FRAME_VALUES
+        self.used = 0
+        """This many `values` are the fields of the ends that are in no frame, end by end. Growing a list costs more."""
         self.token = self.start_ms = 0
         """Those of the previous end."""
         self._frames: list[bytes] = []
@@ -45,14 +46,14 @@ class OpenRun:
     @property
     def size(self) -> int:
         """The number of ends."""
-        return self._framed + len(self.values) // FIELDS
+        return self._framed + self.used // FIELDS
 
     def end_frame(self) -> None:
-        """Encode the `values`, of which there must be some."""
-        values, self.values = self.values, []
-        columns = [values[::FIELDS]]
+        """Encode the used `values`, of which there must be some."""
+        values, used, self.used = self.values, self.used, 0
+        columns = [values[:used:FIELDS]]
         for field in range(1, FIELDS):
-            column = values[field::FIELDS]
+            column = values[field:used:FIELDS]
             first = column[0]
             repeats = first == column[-1] and column.count(first) == len(column)
             columns.append([first] if repeats else column)
@@ -62,7 +63,7 @@ class OpenRun:
 
     def encoded(self, kinds: Sequence[tuple[Any, ...]]) -> bytes:
         """Return the kinds that occur, by number, and the frames."""
-        if self.values:
+        if self.used:
             self.end_frame()
         used = {number: kinds[number] for number in self._kinds}
         return _encode([used, list(map(msgspec.Raw, self._frames))])
@@ -91,17 +92,18 @@ def add_ends(runs: dict[bytes, OpenRun], draft: Draft, kinds: Kinds) -> None:
             if token_name != name or details is not kind_details:
                 name, kind_details = token_name, details
                 kind = _number(kinds, draft.outcome, token_name, limits[at], details)
-        values = run.values
-        values.append(token - run.token)
-        values.append(start_ms - run.start_ms)
-        values.append(held_ms)
-        values.append(waits[at])
-        values.append(kind)
+        values, used = run.values, run.used
+        values[used] = token - run.token
+        values[used + 1] = start_ms - run.start_ms
+        values[used + 2] = held_ms
+        values[used + 3] = waits[at]
+        values[used + 4] = kind
+        run.used = used + FIELDS
         run.token = token
         run.start_ms = start_ms
         if token < run.first_token:
             run.first_token = token
-        if len(values) >= _FRAME_VALUES:
+        if run.used == _FRAME_VALUES:
             run.end_frame()
 
 
