@@ -18,10 +18,10 @@ _decoder = msgspec.msgpack.Decoder(list[LockCommand])
 
 # Encoded sizes without keys, texts and owners: array header and tag 2, `bin8` header 2, integer at most 9, lease 3,
 # text header 5. A label's header takes at most 3, which leaves room for an empty `by`.
-CHANGE_FIXED: Final = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9 + 9
+_CHANGE_FIXED: Final = 2 + 2 + 9 + 9 + 3 + 9 + 5 + 9 + 9
 _EXTEND_FIXED = 2 + 2 + 9 + 3
 _CANCEL_FIXED = 2 + 5
-_REVOKE_FIXED = 2 + 5 + 5 + 5 + CHANGE_FIXED
+_REVOKE_FIXED = 2 + 5 + 5 + 5 + _CHANGE_FIXED
 
 
 class UnknownEntry(Exception):  # noqa: N818
@@ -49,16 +49,21 @@ def decode_commands(data: memoryview | bytes) -> list[LockCommand]:
         raise UnknownEntry(f"lock entry of {len(data)} bytes cannot be read: {error}") from error
 
 
+def change_size(key: bytes, label: str) -> int:
+    """Return the `size_of` a `ChangeOwner` without `by`. Compiled code is slow to read a command's fields."""
+    return _CHANGE_FIXED + len(key) + (len(label) if label.isascii() else len(label.encode()))
+
+
 def size_of(command: LockCommand) -> int:
     """Return a cheap upper bound on the encoded size of `command`, for the proposal budget."""
     if type(command) is ChangeOwner:
-        return CHANGE_FIXED + len(command.key) + len(command.name.encode()) + 5 * len(command.by)
+        return change_size(command.key, command.name) + 5 * len(command.by)
     if type(command) is Extend:
         return _EXTEND_FIXED + len(command.key)
     if isinstance(command, Cancel):
         return _CANCEL_FIXED + INTEGER_BYTES_MAX * len(command.owners)
     if isinstance(command, Grant):
-        return CHANGE_FIXED + sum(2 + len(key) for key in command.keys) + 4 * len(command.name)
+        return _CHANGE_FIXED + sum(2 + len(key) for key in command.keys) + 4 * len(command.name)
     assert isinstance(command, Revoke), f"not a lock command: {command!r}"
     texts = len(command.command_id) + len(command.who) + len(command.why)
     return _REVOKE_FIXED + 4 * (texts + len(command.change.name)) + len(command.change.key)

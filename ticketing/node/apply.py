@@ -67,5 +67,5 @@ class Applier:
             if entry.index >= self._checksums.next_index:
                 self._checksums.applied(state)
         if len(table.ended) >= FILE_ENDS_FROM:
-            self._activity.collect(table, now_ns, leading=leader is not None)
+            self._activity.file_ends(table, now_ns, leading=leader is not None)
         return other

@@ -156,11 +156,17 @@ class RequestDecoder(_Decoder):
     whereas an error would close the session and fail its other requests. The text of `H` may be any bytes.
     """
 
-    __slots__ = ()
+    __slots__ = ("has_legacy",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.has_legacy = False
+        """The last result of `feed` has an `A`."""
 
     def feed(self, data: bytes) -> list[Request]:
         """Return the requests that `data` completes, including those that precede an error."""
         requests: list[Request] = []
+        self.has_legacy = False
         if self.problem is not None:
             return requests
         if self._tail:
@@ -182,6 +188,7 @@ class RequestDecoder(_Decoder):
                 if header == _ACQUIRE_SIZE:
                     _, wait, lease, owner = _unpack_acquire(data, position)
                     requests.append((opcode, wait, lease, owner, key))
+                    self.has_legacy |= opcode == ACQUIRE
                 elif header == _ID_SIZE:
                     _, ident = _unpack_id(data, position)
                     if opcode == CANCEL and ident < OWNER_TOP_BIT:

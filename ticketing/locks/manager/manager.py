@@ -342,12 +342,13 @@ class LockManager:
                     continue
                 command = command.change if isinstance(command, Revoke) else command
             key = command.key
-            state = followed.pop(key) if key in followed else self.keys.states[key]
+            # These three are usually empty, which is faster to test than a key.
+            state = followed.pop(key) if followed and key in followed else self.keys.states[key]
             if self._commands.applied(state, command, outcome):
                 touched[state] = None
-            if key in groups_ending:
+            if groups_ending and key in groups_ending:
                 self._touch(self._ends.group_applied(key), touched)
-            if key in expiring:
+            if expiring and key in expiring:
                 self.expiry.applied(key)
         if touched:
             self._settle_touched(touched, now_ns)

@@ -1,12 +1,12 @@
 """Pass the ended grants to the history and the log, and count which keys are busy.
 
 The request path only appends to a queue. Housekeeping files the queued items in bulk, and so does an apply that
-leaves many of them.
+leaves many ends.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import Ended
@@ -79,7 +79,7 @@ class Activity:
         self._expiries = 0
 
     def note_revocations(self, revocations: list[Revocation]) -> None:
-        """Note the causes of ends that `collect` has yet to file."""
+        """Note the causes of ends that `file_ends` has yet to file."""
         for revocation in revocations:
             command = revocation.command
             self._revocations[command.change.expect] = Cause(command.who, command.why)
@@ -97,9 +97,7 @@ class Activity:
                 self._shell.log("info", "leases expired", message=message, count=skipped)
             self._expiries = 0
         if table.ended:
-            if leading:
-                self.grants.count(_keys_of(table.ended))
-            self._file_ends(table.ended, now_ns)
+            self.file_ends(table, now_ns, leading=leading)
         if gave_up := self._stats.take_give_ups(now_ns):
             self.recorder.add_give_ups(gave_up, table.next_token)
         for totals, sums in (
@@ -117,15 +115,18 @@ class Activity:
         self.collect(table, self._shell.elapsed_ns(), leading=False)
         self.recorder.finish(table, current=False)
 
-    def _file_ends(self, ended: deque[Ended], now_ns: int) -> None:
-        """Empty the table's queue."""
-        if len(ended) == ended.maxlen:
+    def file_ends(self, table: LockTable, now_ns: int, *, leading: bool) -> None:
+        """Empty the table's queue, which must have an end."""
+        ended = list(table.ended)  # Compiled code reads a list faster.
+        table.ended.clear()
+        if leading:
+            self.grants.count(_keys_of(ended))
+        if len(ended) == table.ended.maxlen:
             self.recorder.mark_dropped()
         self.recorder.add(ended, self._revocations)
         for end in ended:
             if end.expired and end.held.token not in self._revocations:
                 self._report_expiry(end, now_ns)
-        ended.clear()
         self._revocations.clear()
 
     def _report_expiry(self, end: Ended, now_ns: int) -> None:
@@ -147,7 +148,7 @@ class Activity:
             self._events.add("lock", what="expired", **fields)
 
 
-def _keys_of(ended: deque[Ended]) -> list[bytes]:
+def _keys_of(ended: list[Ended]) -> list[bytes]:
     keys: list[bytes] = []
     for end in ended:
         if end.held.plain:  # This saves a call and a tuple for most grants.

@@ -171,13 +171,9 @@ class Clients:
         if session.liveness >= PROBED and self.sessions.term_manager is not None:
             self.sessions.term_manager.lost_clients.answered(session)
         requests = session.decoder.feed(data)
-        refused = False
-        for request in requests:
-            if request[0] == frames.ACQUIRE:
-                refused = not self._allow_legacy(session)
-                if refused:
-                    requests = requests[: requests.index(request)]
-                break
+        refused = session.decoder.has_legacy and not self._allow_legacy(session)
+        if refused:
+            requests = requests[: [request[0] for request in requests].index(frames.ACQUIRE)]
         if requests:
             if self.requests.state is _SERVING:
                 self.requests.dispatch(session, requests, now_ns)
