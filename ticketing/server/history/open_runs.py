@@ -17,7 +17,7 @@ from ticketing.node.admin.recorder import weight_of
 from ticketing.protocol.fields import TOKEN_LIMIT
 
 FRAME_ENDS: Final = 32
-"""A run keeps fewer ends than this as Python's integers, which can take eight times the room of their frame."""
+"""A run keeps at most this many ends as Python's integers, which can take eight times the room of their frame."""
 FIELDS: Final = 5
 _FRAME_VALUES: Final = FRAME_ENDS * FIELDS
 _encode: Final = msgspec.msgpack.Encoder().encode
