@@ -108,9 +108,12 @@ def test_ctrl_z_without_a_shell_stray_bytes_and_a_small_window(script, words):
             terminal.send_bytes(data)
             terminal.drawn(HEADLINES[words])
         terminal.resize(40, 10)
-        # Only the dashboard redraws without job control. tmux moves the others' rewrapped lines into its history.
-        terminal.drawn(*[HEADLINES[words]] * ("top" in words))
-        assert HEADLINES[words] in terminal.tmux("capture-pane", "-p", "-J", "-S", "-")
+        if "top" in words:
+            # Ctrl-Z may not have cleared the old screen yet, but the narrow window cuts off that one's right corners.
+            terminal.drawn(HEADLINES[words], "╮")
+        else:  # These do not redraw without job control, and tmux moves their rewrapped lines into its history.
+            terminal.drawn()
+            assert HEADLINES[words] in terminal.tmux("capture-pane", "-p", "-J", "-S", "-")
         assert not Path("code").read_text()
         # A key that arrives while the dashboard takes the terminal back is dropped.
         until_sync(
