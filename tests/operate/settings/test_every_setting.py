@@ -126,7 +126,15 @@ def test_a_change_keeps_the_locks_and_can_be_undone(site, key, choice, state):
         assert "no later domain can form" in said
         return
 
-    apply(site, site.follow(str(restoring(key, settings_of(before.model)[key])))[1])
+    way_back = str(restoring(key, old := settings_of(before.model)[key]))
+    code, said = site.follow(way_back)
+    if (
+        key.startswith("history.max_") and value > old
+    ):  # A lower limit deletes history, so the command asks first.
+        assert (code, "add --yes" in said) == (2, True)
+        code, said = site.follow(way_back.removesuffix("`") + " --yes`")
+    assert code == 0
+    apply(site, said)
     assert site.holds(b"held") or may_lose
     assert site.acquire() == "G"
     assert {host.started_with.fixed.get(key) for host in site.running()} == {before.settings.fixed.get(key)}
