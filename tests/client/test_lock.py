@@ -390,7 +390,8 @@ def test_dropped_ticket_logs_where_it_was_acquired(threaded, caplog):
         broker.acquire_sync("plain", 5, 30, 0)
         asyncio.run(awaited())
         threaded.wait_until(lambda: caplog.text.count(f"acquired at {__file__}:") == 3)
-    assert {record.levelname for record in caplog.records} == {"WARNING"}
+    levels = {record.args[0]: record.levelname for record in caplog.records}
+    assert levels == {"blocking": "ERROR", "plain": "WARNING", "awaited": "WARNING"}
 
 
 async def test_acquire_without_a_block_is_extended(server, broker, locks, clock):

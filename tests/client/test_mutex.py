@@ -139,11 +139,17 @@ def test_lost_grants_that_nobody_releases_do_not_pile_up(broker, key, monkeypatc
             mutex.release()
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_a_collected_mutex_releases_its_key(broker, key):
-    broker.mutex(key).acquire()
+def test_a_dropped_mutex_keeps_its_key_until_the_lease_ends(broker, key, caplog):
+    assert broker.mutex(key, lease=2).acquire()
     gc.collect()
-    assert broker.mutex(key).acquire(timeout=20)
+    other = broker.mutex(key)
+    assert not other.acquire(timeout=0.3)
+    assert other.acquire(timeout=20)
+    other.release()
+    assert any(
+        each.levelname == "ERROR" and key in each.message and __file__ in each.message
+        for each in caplog.records
+    )
 
 
 def test_a_thread_re_enters_through_another_object(broker, key):
