@@ -141,6 +141,25 @@ def test_manifests_are_written_again_only_after_a_check_or_with_files_only(
     assert any("second" in file.read_text() for file in tmp_path.rglob("ticketing.yaml")) == (code == 0)
 
 
+@pytest.mark.parametrize("use", ["deploy kubernetes --image any --out earlier", "token add --name shop"])
+def test_a_used_directory_without_manifests_is_not_taken_for_a_new_one(tmp_path, monkeypatch, capsys, use):
+    def run(command):
+        return main([*command.split(), "--config", str(directory)])
+
+    def unreachable(_node):
+        raise AdminError("unreachable", "the reason")
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(survey, "node_status", unreachable)
+    directory = init(tmp_path, pod_hosts())
+    assert run(use) == 0
+    assert run("deploy kubernetes --image any --out later") == 9
+    assert "set TICKETING_KUBECTL=kubectl" in " ".join(capsys.readouterr().err.split())
+    assert not (tmp_path / "later").exists()
+    monkeypatch.setenv(port_forward.KUBECTL, "kubectl")
+    assert run("deploy kubernetes --image any --out later") == 0
+
+
 def test_edits_by_hand_outdate_only_the_other_copies(tmp_path, monkeypatch):
     def deploy(directory):
         return main(["deploy", "kubernetes", "--image", "any", "--force", "--config", str(directory)])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ticketing.advice import Prose, prose_of
 from ticketing.advice.programs import KUBECTL
-from ticketing.config.credentials.revisions import record_first_digest, record_revision
+from ticketing.config.credentials.revisions import has_record, record_first_digest, record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.console.errors import CommandFailed, ExitCode, warn
 from ticketing.inputs.problems import ConfigError
@@ -33,13 +33,16 @@ def clear_for_manifests(root: Path, *, is_first: bool, files_only: bool) -> None
 
     """
     directory, survey = ClusterDirectory(root), Survey()
+    has_kubectl = bool(os.environ.get(KUBECTL))
+    # A running cluster's directory also lacks manifests if they went elsewhere, or were not copied with it.
+    may_be_new = is_first and (has_kubectl or not has_record(directory.all_nodes()))
     if files_only:
         warn(_UNCHECKED)
-    elif os.environ.get(KUBECTL) or not is_first:
+    elif has_kubectl or not may_be_new:
         survey = take_survey(directory)
         if survey.outdated:
             raise survey.refusal(_OR_UNCHECKED)
-        if not (survey.sees_majority or is_first):
+        if not (survey.sees_majority or may_be_new):
             raise _unconfirmed(survey)
     # A copy that cannot be written still gives the right manifests.
     with contextlib.suppress(ConfigError), directory.lock(despite_conflict=True):
