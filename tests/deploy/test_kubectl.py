@@ -141,8 +141,13 @@ def test_manifests_are_written_again_only_after_a_check_or_with_files_only(
     assert any("second" in file.read_text() for file in tmp_path.rglob("ticketing.yaml")) == (code == 0)
 
 
-@pytest.mark.parametrize("use", ["deploy kubernetes --image any --out earlier", "token add --name shop"])
-def test_a_used_directory_without_manifests_is_not_taken_for_a_new_one(tmp_path, monkeypatch, capsys, use):
+@pytest.mark.parametrize(
+    "use",
+    ["deploy kubernetes --image any --out earlier", "token add --name shop", "config set limits.keys 500000"],
+)
+def test_a_used_directory_without_manifests_is_not_taken_for_a_new_one(
+    tmp_path, monkeypatch, capsys, kubectl, use
+):
     def run(command):
         return main([*command.split(), "--config", str(directory)])
 
@@ -155,8 +160,13 @@ def test_a_used_directory_without_manifests_is_not_taken_for_a_new_one(tmp_path,
     assert run(use) == 0
     assert run("deploy kubernetes --image any --out later") == 9
     assert "set TICKETING_KUBECTL=kubectl" in " ".join(capsys.readouterr().err.split())
+    kubectl("echo Unauthorized >&2; exit 1")
+    assert run("deploy kubernetes --image any --out later") != 0
+    assert "Unauthorized" in capsys.readouterr().err
+    kubectl("echo {}")  # The nodes' Secret exists.
+    assert run("deploy kubernetes --image any --out later") == 9
     assert not (tmp_path / "later").exists()
-    monkeypatch.setenv(port_forward.KUBECTL, "kubectl")
+    kubectl("")
     assert run("deploy kubernetes --image any --out later") == 0
 
 

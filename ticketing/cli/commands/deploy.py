@@ -176,8 +176,8 @@ def kubernetes(
     the Service name and the namespace. The Helm chart is an alternative that needs no cluster directory.
 
     After its first run, it writes nothing and exits with 9 unless most nodes confirm that this directory is
-    current. Set TICKETING_KUBECTL, so that it reaches them. A first run after a change of credentials needs that
-    variable too.
+    current. Set TICKETING_KUBECTL, so that it reaches them. A first run needs that variable too if a command
+    has changed the directory since `init`.
     """
     from ticketing.deploy.cluster import read_cluster
     from ticketing.deploy.kubernetes import SECRETS_FILE

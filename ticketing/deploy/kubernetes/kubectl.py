@@ -19,6 +19,12 @@ from ticketing.deploy.kubernetes.secrets import encoded, mounted_secrets
 _TIMEOUT_S = 60
 
 
+def is_installed(root: Path) -> bool:
+    """Return whether Kubernetes has the Secret of a directory's nodes. Raises `AdminError` if kubectl fails."""
+    pod = first_pod(read_cluster(root))
+    return bool(_secret(pod.namespace, f"{pod.service}-nodes"))
+
+
 def publish(root: Path, refresh: bool) -> bool:
     """Apply the directory's Secrets. Return False if they are not installed.
 
@@ -27,7 +33,7 @@ def publish(root: Path, refresh: bool) -> bool:
     file, cluster = root / SECRETS_FILE, read_cluster(root)
     pod, wanted = first_pod(cluster), encoded(mounted_secrets(cluster)["nodes"])
     name = f"{pod.service}-nodes"
-    if not (found := _run(pod.namespace, "get", "secret", name, "--ignore-not-found", "--output", "json")):
+    if not (found := _secret(pod.namespace, name)):
         return False
     installed = json.loads(found).get("data", {}).items()
     if not (installed <= wanted.items() or installed <= _data_in(file, pod.namespace, name).items()):
@@ -47,6 +53,11 @@ def publish(root: Path, refresh: bool) -> bool:
         stamp = f"{REFRESH_ANNOTATION}={time.time_ns()}"
         _run(pod.namespace, "annotate", "pods", "--selector", "app=ticketing", "--overwrite", stamp)
     return True
+
+
+def _secret(namespace: str, name: str) -> str:
+    """Return a Secret as JSON, or "" if it does not exist."""
+    return _run(namespace, "get", "secret", name, "--ignore-not-found", "--output", "json")
 
 
 def _data_in(file: Path, namespace: str, name: str) -> dict[str, str]:

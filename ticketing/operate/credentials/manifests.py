@@ -11,6 +11,7 @@ from ticketing.advice.programs import KUBECTL
 from ticketing.config.credentials.revisions import has_record, record_first_digest, record_revision
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.console.errors import CommandFailed, ExitCode, warn
+from ticketing.deploy.kubernetes.kubectl import is_installed
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate.credentials.survey import Survey, take_survey
 
@@ -28,22 +29,19 @@ def clear_for_manifests(root: Path, *, is_first: bool, files_only: bool) -> None
 
     Args:
         root: The cluster directory.
-        is_first: It has no manifests yet, so its nodes need not exist.
+        is_first: It has no manifests, so its cluster may not be installed yet.
         files_only: Ask no node, and say so.
 
     """
     directory, survey = ClusterDirectory(root), Survey()
-    has_kubectl = bool(os.environ.get(KUBECTL))
-    # A running cluster's directory also lacks manifests if they went elsewhere, or were not copied with it.
-    may_be_new = is_first and (has_kubectl or not has_record(directory.all_nodes()))
     if files_only:
         warn(_UNCHECKED)
-    elif has_kubectl or not may_be_new:
+    elif not (is_first and _is_new(directory)):
         survey = take_survey(directory)
         if survey.outdated:
             raise survey.refusal(_OR_UNCHECKED)
-        if not (survey.sees_majority or may_be_new):
-            raise _unconfirmed(survey)
+        if not survey.sees_majority:
+            raise _unconfirmed(survey, is_first=is_first)
     # A copy that cannot be written still gives the right manifests.
     with contextlib.suppress(ConfigError), directory.lock(despite_conflict=True):
         if survey.sees_majority:
@@ -52,11 +50,20 @@ def clear_for_manifests(root: Path, *, is_first: bool, files_only: bool) -> None
             record_first_digest(directory)
 
 
-def _unconfirmed(survey: Survey) -> CommandFailed:
+def _is_new(directory: ClusterDirectory) -> bool:
+    """A running cluster's directory also lacks manifests if they went elsewhere, or were not copied with it."""
+    if os.environ.get(KUBECTL):
+        return not is_installed(directory.root)
+    return not has_record(directory.all_nodes())
+
+
+def _unconfirmed(survey: Survey, *, is_first: bool) -> CommandFailed:
     problem: Prose = (
         "wrote no manifests, because most nodes must first confirm that this directory is current"
     )
     step = f"set {KUBECTL}=kubectl, so that this command reaches the pods, and run it again"
+    if is_first:
+        step += " (it then also recognises a cluster that is not installed yet)"
     if os.environ.get(KUBECTL):
         step = "run this command again when the nodes answer"
         if survey.errors:
