@@ -139,7 +139,7 @@ def test_lost_grants_that_nobody_releases_do_not_pile_up(broker, key, monkeypatc
             mutex.release()
 
 
-def test_a_dropped_mutex_keeps_its_key_until_the_lease_ends(broker, key, caplog):
+def test_a_collected_mutex_keeps_its_key_until_the_lease_ends(broker, key, caplog):
     assert broker.mutex(key, lease=2).acquire()
     gc.collect()
     other = broker.mutex(key)
