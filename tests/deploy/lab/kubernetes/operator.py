@@ -299,7 +299,10 @@ def is_ready(pod):
 @contextlib.contextmanager
 def own_namespace(lab, kind=KubernetesOperator):
     """Yield the operator of a new namespace that enforces the `restricted` Pod Security level."""
-    with FOLDER.with_suffix(".turn").open("w") as turn:
+    with FOLDER.with_suffix(".room").open("w") as room, FOLDER.with_suffix(".turn").open("w") as turn:
+        if kind is ManifestOperator:
+            # These nodes request a whole processor each, so two such clusters do not fit on the workers.
+            fcntl.flock(room, fcntl.LOCK_EX)
         fcntl.flock(turn, fcntl.LOCK_SH)
         lab.add_volumes()
         operator = kind(lab, turn)
