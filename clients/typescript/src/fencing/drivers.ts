@@ -147,9 +147,6 @@ async function inMySqlTransaction(driver: Driver, body: Body, holder: Holder): P
 }
 
 async function guardMySql(transaction: Driver, holder: Holder): Promise<MySqlGuard> {
-  // After a failed BEGIN, Knex still calls the function, and this promise has the error.
-  const knex = transaction as Partial<KnexTransaction>;
-  if (knex.isCompleted?.()) await knex.executionPromise;
   const connection = await mysqlConnectionOf(transaction);
   if (!connection) throw unsupportedDatabase();
   const source = dataSourceOf(transaction);
@@ -171,6 +168,9 @@ async function inOrmTransaction(
   let restore: (() => void) | undefined;
   try {
     await ormTransaction(orm, async (transaction) => {
+      // After a failed BEGIN, Knex gives the connection back and still calls this. Its promise has the error.
+      const knex = transaction as Partial<KnexTransaction>;
+      if (knex.isCompleted?.()) await knex.executionPromise;
       const run = runner(transaction as Database, unsupportedDatabase);
       const client = mysql ? undefined : await connectionOf(transaction);
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
@@ -252,8 +252,7 @@ async function connectionOf(transaction: Driver): Promise<PgClient | undefined> 
   if (queryRunner) return queryRunner.transactionDepth > 1 ? undefined : queryRunner.databaseConnection;
   if (!isTransaction) return nestedIndex ? undefined : session?.client;
   const knex = transaction as Partial<KnexTransaction>;
-  // After a failed BEGIN, Knex gives the connection back and still calls the function.
-  return knex.parentTransaction || knex.isCompleted?.() ? undefined : knex.client?.acquireConnection?.();
+  return knex.parentTransaction ? undefined : knex.client?.acquireConnection?.();
 }
 
 /** Knex gives the connection back after either of these methods, even if the statement fails. */
