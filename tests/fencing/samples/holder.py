@@ -14,7 +14,7 @@ LONG_S = 120
 """For leases, waits and idle limits that must not end by themselves, even on a slow machine."""
 LOCK = "lock"
 _open_brokers = []
-_IDLE_LIMIT = re.compile(r"(session_timeout(?:',| =) '|'1ms' AND '|wait_timeout = (?:LEAST\()?)\d+")
+_IDLE_LIMIT = re.compile(r"(session_timeout(?:',| =) '|'1ms' AND '|wait_timeout = (?:CAST\(LEAST\()?)\d+")
 
 
 class Holder:
