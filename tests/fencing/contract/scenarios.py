@@ -18,6 +18,7 @@ INTERRUPTS = ("cancel", "timeout", "signal")
 BROKEN = (
     "connect|closed|terminat|EOF|I/O|reset|broken pipe|gone away|link failure|network error"
     "|EPIPE|socket has been ended"  # Node says this if it writes before it has read the end.
+    r"|another operation \(2\) is in progress"  # So does asyncpg, once it has read the server's last error.
 )
 CAUSES = {
     "cancel": "cancel|abort|interrupt",

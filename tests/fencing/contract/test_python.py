@@ -47,7 +47,7 @@ WHOLE_IN_CI = {
 }
 """One form of each driver and ORM. CI runs the short contract for their other forms."""
 TRIPS_ON_MYSQL = {
-    "django-manual": 6,
+    "django-manual": 7,  # The block asks for an open transaction before and after its wait.
     "pymysql": 6,
     "mysqlclient": 6,
     "mysqlclient-autocommit": 6,
