@@ -215,6 +215,9 @@ LACKS = {
     "query_timeout": "the drivers have no time limit besides the context's",
     "hooks": "the drivers and GORM have no commit hooks",
 }
+PREPARES = {
+    "behind PgBouncer": "GORM prepares the program's own statements, which PgBouncer 1.18 does not track"
+}
 
 
 class TestContract(Contract):
@@ -222,7 +225,7 @@ class TestContract(Contract):
         # The marks and the commit guard share one round trip, and closing the guard takes another.
         *(Driver(name, pooled=True, added_trips=2, lacks=LACKS) for name in ("sql", "pgxpool", "gorm", "pq")),
         Driver("sql-func", pooled=True, added_trips=2, lacks=LACKS, in_ci="short"),
-        Driver("gorm-prepared", pooled=True, added_trips=2, lacks=LACKS, in_ci="short"),
+        Driver("gorm-prepared", pooled=True, added_trips=2, lacks=LACKS | PREPARES, in_ci="short"),
         Driver("pgx", added_trips=2, lacks=LACKS),
         *(Driver(name, added_trips=2, lacks=LACKS, in_ci="short") for name in ("sql-conn", "pgxpool-conn")),
         # lib/pq hides whether a connection is in a transaction, so the block asks before and after the wait.
