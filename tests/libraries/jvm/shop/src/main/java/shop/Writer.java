@@ -76,7 +76,8 @@ public final class Writer {
           }
         };
     try {
-      LockRequest request = LockRequest.of("visitors").withLease(Duration.ofSeconds(250));
+      // The lease is also the idle limit, for which a test waits.
+      LockRequest request = LockRequest.of("visitors").withLease(Duration.ofSeconds(60));
       broker.lead(request, ticket -> Visitors.count(ticket, pool, arrivals));
       return "returned";
     } catch (TicketException e) {
