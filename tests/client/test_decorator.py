@@ -5,11 +5,11 @@ import concurrent.futures
 import contextlib
 import functools
 
-import dramatiq
 import pytest
-from celery import Celery
-from dramatiq.brokers.stub import StubBroker
-from huey import MemoryHuey
+lazy import dramatiq
+lazy from celery import Celery
+lazy from dramatiq.brokers.stub import StubBroker
+lazy from huey import MemoryHuey
 
 from ticketing import InvalidInputError, TicketBroker
 
@@ -122,6 +122,7 @@ def test_annotation_may_name_a_class_that_is_not_defined_yet(broker):
     assert Account().merge(1, None) is None
 
 
+@pytest.mark.framework
 def test_lock_above_a_celery_task_is_refused(broker):
     @Celery(set_as_current=False).task(shared=False)
     def task():
@@ -133,6 +134,7 @@ def test_lock_above_a_celery_task_is_refused(broker):
         broker.once("key", hold=5)(task)
 
 
+@pytest.mark.framework
 @pytest.mark.parametrize("framework", ["huey", "dramatiq"])
 def test_lock_above_another_task_object_warns_and_still_locks_the_call(threaded, broker, caplog, framework):
     def report():

@@ -5,7 +5,7 @@ import json
 import pickle
 
 import pytest
-from celery import Celery
+lazy from celery import Celery
 
 import ticketing
 import ticketing.fencing
@@ -111,6 +111,7 @@ def through_celery(error, serializer):
     return app.AsyncResult(fail.apply().id).result
 
 
+@pytest.mark.framework
 @pytest.mark.parametrize("unavailable", [False, True])
 @pytest.mark.parametrize("kind", error_classes())
 def test_error_keeps_its_kind_and_mark_in_a_celery_result(kind, unavailable):
@@ -126,6 +127,7 @@ def test_error_keeps_its_kind_and_mark_in_a_celery_result(kind, unavailable):
         assert described(through_celery(error, serializer)) == described(error)
 
 
+@pytest.mark.framework
 @pytest.mark.parametrize("serializer", ["json", "pickle"])
 def test_refused_value_that_cannot_be_stored_is_described(serializer):
     twin = through_celery(InvalidInputError("refused", "key", lambda: 1, "text"), serializer)

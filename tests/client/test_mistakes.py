@@ -6,9 +6,9 @@ import inspect
 import sys
 from unittest.mock import create_autospec
 
-import anyio
 import pytest
 import uvloop
+lazy import anyio
 
 from tests.support.lock_table import FakeLockTable
 from ticketing import FakeTicket, LeaseLost, Lock, LockTimeout, Once, Ticket, TicketBroker
@@ -91,6 +91,7 @@ def test_guarded_call_runs_wherever_a_coroutine_does(blocking, threaded, run):
     assert run(ticket.release()) is True
 
 
+@pytest.mark.framework
 async def test_guarded_call_is_cancelled_in_a_task_group_of_anyio(server, new_broker):
     broker = new_broker(server)
     ticket = await broker.lock("key").acquire()

@@ -6,8 +6,8 @@ import contextvars
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from asgiref.sync import async_to_sync, sync_to_async
 from greenlet import greenlet
+lazy from asgiref.sync import async_to_sync, sync_to_async
 
 from tests.support.client_steps import ticket_of
 from tests.support.lock_table import FakeLockTable
@@ -199,6 +199,7 @@ def test_next_caller_on_a_pool_thread_does_not_reenter(broker, new_lock):
     lock.__exit__(None, None, None)
 
 
+@pytest.mark.framework
 async def test_task_keeps_its_locks_across_sync_to_async(broker):
     """asgiref copies the callee's context variables back to the caller."""
     lock = broker.lock("key", wait=0, reentrant=True)
@@ -209,6 +210,7 @@ async def test_task_keeps_its_locks_across_sync_to_async(broker):
             assert inner is outer
 
 
+@pytest.mark.framework
 @pytest.mark.parametrize("callee", ["task", "another thread"])
 def test_thread_keeps_its_locks_across_async_to_sync(broker, callee):
     async def in_task():

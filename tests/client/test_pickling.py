@@ -6,8 +6,8 @@ import pickle
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 
-import cloudpickle
 import pytest
+lazy import cloudpickle
 
 from tests.support.certificates import make_authority
 from ticketing import FakeTicket, InvalidInputError, LockTimeout, TicketBroker
@@ -48,8 +48,9 @@ def sent(value, module=pickle):
     return pickle.loads(data)
 
 
-@pytest.mark.parametrize("module", [pickle, cloudpickle])
-def test_every_kind_of_lock_arrives_with_its_options(threaded, broker, module):
+@pytest.mark.parametrize("name", ["pickle", pytest.param("cloudpickle", marks=pytest.mark.framework)])
+def test_every_kind_of_lock_arrives_with_its_options(threaded, broker, name):
+    module = cloudpickle if name == "cloudpickle" else pickle
     assert broker.wait_ready_sync(10)
     locks = broker.lock("a", wait=0), broker.lock_all(["a", "b"], wait=0), broker.mutex("a", wait=0)
     for lock in locks:
@@ -60,6 +61,7 @@ def test_every_kind_of_lock_arrives_with_its_options(threaded, broker, module):
     assert sent(semaphore, module)._options == semaphore._options
 
 
+@pytest.mark.framework
 def test_a_decorated_function_is_sent_by_value(threaded, broker):
     @broker.lock("seat/{number}")
     def book(number: int, work):

@@ -4,10 +4,10 @@ import base64
 import os
 import subprocess
 
-import kubernetes_validate
 import pytest
 import yaml
 from msgspec.structs import replace
+lazy import kubernetes_validate
 
 from tests.deploy.generate import deploy, init, manifests, pod_hosts
 from ticketing.config.credentials.revisions import record_revision
@@ -23,6 +23,7 @@ from ticketing.server.state_dir import read_state
 from ticketing.units import SECOND
 
 
+@pytest.mark.framework
 @pytest.mark.parametrize(("count", "version"), [(1, "1.31"), (3, "1.29"), (5, "1.31")])
 def test_objects_match_the_schema_and_the_cluster(tmp_path, count, version):
     directory = init(tmp_path, pod_hosts(count, "locks.shop.svc"))

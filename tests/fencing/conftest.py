@@ -12,11 +12,6 @@ from ticketing.testing import TemporaryNode
 __all__ = ["mariadb_server", "mysql_server", "postgres"]
 
 
-def pytest_itemcollected(item):
-    if set(__all__) & set(item.fixturenames):
-        item.add_marker(pytest.mark.slow)
-
-
 @pytest.fixture
 def sqlite_url(tmp_path):
     return URL.create("sqlite", database=str(tmp_path / "shop.db"))

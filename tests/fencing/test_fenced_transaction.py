@@ -29,7 +29,6 @@ from tests.fencing.shops import BusinessError
 from tests.fencing.tills import TILLS, done, enter, on
 from tests.support.fenced_writes import until_one_transaction_waits
 from tests.support.interrupts import Interrupted, Interrupter, arrives
-from tests.support.needs import quick_if_installed
 from tests.support.waiting import until, until_async, until_sync
 from ticketing import FakeTicket, LeaseLost, LockTimeout, Ticket
 from ticketing.fencing import (
@@ -71,7 +70,6 @@ async def assert_usable(till, broker):
     assert till.sold() == [*before, 99]
 
 
-@quick_if_installed
 @on(*POSTGRESQL)
 def test_each_driver_sells_and_stores_nothing_of_a_stale_or_spoiled_sale(till):
     async def scenario():
@@ -125,7 +123,6 @@ def test_a_commit_in_the_body_is_refused_before_it_happens(till, broker):
     till.run(scenario)
 
 
-@quick_if_installed
 @on(*GUARDED)
 def test_the_body_may_close_all_cursors_and_nest_a_block_but_not_replace_the_transaction(till, broker):
     async def scenario():
@@ -147,7 +144,6 @@ def test_the_body_may_close_all_cursors_and_nest_a_block_but_not_replace_the_tra
     till.run(scenario)
 
 
-@quick_if_installed
 @on(*GUARDED, ("postgresql", "psycopg-autocommit"))
 @pytest.mark.parametrize("shared", [False, True])
 def test_without_the_guard_there_is_no_cursor_and_a_commit_is_reported_afterwards(till, shared):
@@ -200,7 +196,6 @@ async def test_a_traced_connection_is_accepted(till, postgresql_url, guard):
     assert till.sold() == [1, 2]
 
 
-@quick_if_installed
 @on(("postgresql", "asyncpg"))
 async def test_asyncpg_advances_no_mark_outside_a_transaction(till, postgresql_url):
     db = await asyncpg.connect(str(postgresql_url))

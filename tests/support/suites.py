@@ -16,8 +16,11 @@ WORKERS_MAX = 8
 _SLOW = (
     "cli/inspect/test_exit_codes.py",
     "cli/locking/test_connection.py",
+    "cli/locking/test_scripts_guide.py",
     "client/lifecycle/test_loops.py",
     "conformance/",
+    "deploy/test_chart.py",
+    "fencing/",
     "libraries/",
     "macos/",
     "operate/credentials/",
@@ -28,12 +31,15 @@ _SLOW = (
     "processes/field_reports/",
     "processes/hostile/",
     "processes/workload/",
+    "project/benchmarks/",
+    "project/examples/test_hot_item.py",
+    "project/examples/test_python_shops.py",
     "server/admin/test_routes.py",
     "sim/mutants/",
     "sim/spin/",
     "tui/test_app.py",
 )
-"""These are slow as a whole, so `make test` does not even import them."""
+"""These are slow as a whole or import the dependency group `slow`, so `make test` does not even import them."""
 
 _DEADLINES = (
     "conformance/test_conformance.py",
@@ -81,7 +87,6 @@ _WITH_PORTS = (
     "cli/nodes/",
     "cli/test_dev.py",
     "client/test_mutex.py",
-    "fencing/",
     "gateway/",
     "operate/test_lookup.py",
     "project/compatibility/",
@@ -174,6 +179,9 @@ def pytest_collection_modifyitems(config, items):
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("exhaustive")])
         items[:] = [item for item in items if not item.get_closest_marker("exhaustive")]
     items.sort(key=order)
+    for item in items:
+        if item.get_closest_marker("framework"):
+            item.add_marker(pytest.mark.costly)
     _mark_costly_cases(items)
     for item in items:
         if names[item.path].startswith(_SLOW):

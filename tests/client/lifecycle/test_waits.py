@@ -11,8 +11,8 @@ from functools import partial
 from unittest import mock
 
 import pytest
-from dramatiq.middleware import TimeLimitExceeded
-from dramatiq.threading import raise_thread_exception
+lazy from dramatiq.middleware import TimeLimitExceeded
+lazy from dramatiq.threading import raise_thread_exception
 
 from ticketing import TicketBroker
 from ticketing.client.system import threads
@@ -94,6 +94,7 @@ def test_other_threads_wait_for_the_stop_event_without_waking(monkeypatch):
     sliced.assert_not_called()
 
 
+@pytest.mark.framework
 def test_time_limit_ends_a_wait_on_a_worker_thread(threaded, new_lock):
     def wait():
         with new_lock(broker, "key", wait=None):

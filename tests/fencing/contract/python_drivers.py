@@ -1,4 +1,4 @@
-"""The drivers of tills.py, and those that only the contract runs. `make test` has no need of their packages."""
+"""The drivers of tills.py, and those that only the contract runs."""
 
 from contextlib import contextmanager
 from functools import partial
