@@ -1,22 +1,21 @@
-"""Runs seeds that no earlier search has tried, on the simulator, the Python library and the Raft search.
+"""Runs new seeds from a random start, on the simulator, the Python library and the Raft search.
 
 Exits with 1 after a failure. Otherwise, after a signal, it exits with 128 plus the signal number.
 """
 
 import argparse
 import os
+import random
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
-from tests.sim.search import ranges, report
-from tests.sim.search.families import FAMILIES
+from tests.sim.search import report
+from tests.sim.search.families import FAMILIES, STARTS
 from tests.sim.search.search import Search
 
 ROOT = Path(__file__).parents[3]
-COMMITTED = ROOT / "tests/sim/searched.json"
-LOCAL = ROOT / "build/searched.json"
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -41,12 +40,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--minutes", type=float, required=True, help="begin no run after this time")
     parser.add_argument("--jobs", type=int, default=_cores(), help="processes (default: one for each core)")
     parser.add_argument(
-        "--ranges",
-        type=Path,
-        default=LOCAL,
-        metavar="FILE",
-        help="start after the seeds in this file, and add the new ones to it (default: build/searched.json)."
-        " The search always skips the seeds in tests/sim/searched.json too",
+        "--start",
+        type=int,
+        default=random.randrange(STARTS),
+        help="skip this many seeds of each family (default: a random number)",
     )
     return parser
 
@@ -76,29 +73,19 @@ def main(words: list[str] | None = None) -> int:
     arguments = parser.parse_args(words)
     if not (arguments.minutes > 0 and arguments.jobs > 0):
         parser.error("--minutes and --jobs must be greater than 0")
-    try:
-        earlier = ranges.load(arguments.ranges)
-        search = Search(FAMILIES, ranges.union(earlier, ranges.load(COMMITTED)))
-        ranges.save(arguments.ranges, earlier)  # Find out now, and not in the morning, if this fails.
-    except (OSError, ValueError) as error:
+    if not 0 <= arguments.start < STARTS:
         parser.error(
-            f"cannot keep track of the seeds: {error}. Repair the file, or name another with --ranges"
+            f"--start must be from 0 to {STARTS - 1}, so that each family stays within its own seeds"
         )
-
-    def save() -> None:
-        ranges.save(arguments.ranges, ranges.union(earlier, search.ranges))
-
-    def progress() -> None:
-        save()
-        print(f"So far: {report.count_text(search)}", flush=True)
-
-    search.on_progress = progress
+    search = Search(FAMILIES, arguments.start)
+    search.on_progress = lambda: print(f"So far: {report.count_text(search)}", flush=True)
     search.on_failure = lambda failure: print(report.failure_text(failure), flush=True)
-    print(f"Searching {_commit()} for {arguments.minutes:g} min in {arguments.jobs} processes.", flush=True)
-    try:
-        received = _run_until_signal(search, arguments.minutes, arguments.jobs)
-    finally:
-        save()
+    print(
+        f"Searching {_commit()} for {arguments.minutes:g} min in {arguments.jobs} processes,"
+        f" with --start {arguments.start}.",
+        flush=True,
+    )
+    received = _run_until_signal(search, arguments.minutes, arguments.jobs)
     print(report.final_text(search))
     if search.failures:
         return 1

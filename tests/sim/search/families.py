@@ -11,6 +11,8 @@ from tests.sim.world import S
 
 RESERVED = 100_000
 """The search skips each family's first seeds, because the test suites and `make sim` run those."""
+STARTS = 10**11
+"""A search begins at one of this many places, so two searches rarely meet. A family has ten times as many seeds."""
 
 
 class Outcome(NamedTuple):
@@ -22,7 +24,6 @@ class Outcome(NamedTuple):
 
 class Family(NamedTuple):
     name: str
-    """Its key in the file of ranges, so renaming it forgets what was tried."""
     share: int
     """Its percentage of the time."""
     first_seed: int

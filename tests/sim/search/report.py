@@ -27,6 +27,7 @@ def final_text(search: Search) -> str:
 def _family_text(name: str, totals: Totals) -> str:
     if not totals.runs:
         return f"{name}: no run has ended"
-    seeds = ", ".join(f"{first}..{last}" for first, last in totals.spans)
     counts = (f"{count:>12} {what}" for what, count in totals.exercised.items())
-    return "\n".join([f"{name}: {totals.runs} runs in {totals.spent_s:.0f} s, seeds {seeds}", *counts])
+    return "\n".join(
+        [f"{name}: {totals.runs} runs in {totals.spent_s:.0f} s, from seed {totals.first_seed}", *counts]
+    )

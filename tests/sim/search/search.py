@@ -7,7 +7,6 @@ from multiprocessing.connection import wait
 from typing import NamedTuple
 
 from tests.sim.search.families import Family, Outcome
-from tests.sim.search.ranges import Ranges, Span, merged
 from tests.sim.search.worker import Worker
 
 FAILURES_MAX = 100
@@ -25,20 +24,19 @@ class Failure(NamedTuple):
 class Totals:
     """One family's part of a search."""
 
-    def __init__(self, next_seed: int) -> None:
-        self.next_seed = next_seed
-        self.spans: list[Span] = []
-        """The seeds whose runs have ended."""
+    def __init__(self, first_seed: int) -> None:
+        self.first_seed = first_seed
+        self.next_seed = first_seed
         self.runs = 0
         self.spent_s = 0.0
         self.exercised: Counter[str] = Counter()
 
 
 class Search:
-    """Each family begins after the highest of its seeds in `tried`."""
+    """Each family begins `start` seeds after its first one."""
 
-    def __init__(self, families: Iterable[Family], tried: Ranges) -> None:
-        self.totals = {family: Totals(_first_new_seed(family, tried)) for family in families}
+    def __init__(self, families: Iterable[Family], start: int) -> None:
+        self.totals = {family: Totals(family.first_seed + start) for family in families}
         self.failures: list[Failure] = []
         self.on_failure: Callable[[Failure], None] = lambda _failure: None
         self.on_progress: Callable[[], None] = lambda: None
@@ -46,12 +44,8 @@ class Search:
         self._workers: list[Worker] = []
         self._interrupted = False
 
-    @property
-    def ranges(self) -> Ranges:
-        return {family.name: totals.spans for family, totals in self.totals.items()}
-
     def interrupt(self) -> None:
-        """Abandon the runs that are under way. Their seeds do not count as tried."""
+        """Abandon the runs that are under way. The totals do not count them."""
         self._interrupted = True
 
     def run(self, minutes: float, jobs: int) -> None:
@@ -86,7 +80,6 @@ class Search:
 
     def _count(self, worker: Worker, outcome: Outcome) -> None:
         totals = self.totals[worker.family]
-        totals.spans = merged([*totals.spans, (worker.seed, worker.seed)])
         totals.runs += 1
         totals.spent_s += time.monotonic() - worker.began_s
         totals.exercised.update(outcome.exercised)
@@ -104,7 +97,3 @@ class Search:
             self._begin(Worker())
         else:
             self._begin(worker)
-
-
-def _first_new_seed(family: Family, tried: Ranges) -> int:
-    return max([family.first_seed, *(last + 1 for _, last in tried.get(family.name, ()))])

@@ -1,7 +1,8 @@
 """The search for new seeds. Most tests give it stand-ins for runs, which end at once or misbehave."""
 
-import json
+import itertools
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -10,8 +11,8 @@ import time
 import pytest
 
 from tests.sim.search import __main__ as command
-from tests.sim.search import ranges, search, worker
-from tests.sim.search.families import FAMILIES, RESERVED, Family, Outcome
+from tests.sim.search import search, worker
+from tests.sim.search.families import FAMILIES, RESERVED, STARTS, Family, Outcome
 from tests.sim.search.search import Search
 
 FIRST = 10
@@ -58,7 +59,7 @@ def family(run, share=1):
 
 def search_until(families, done, jobs=1):
     """End by a condition and not by the clock, so that the machine's speed does not matter."""
-    found = Search(families, {})
+    found = Search(families, 0)
     found.on_progress = lambda: done(found) and found.interrupt()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(search, "PROGRESS_S", -1)
@@ -67,10 +68,7 @@ def search_until(families, done, jobs=1):
 
 
 @pytest.fixture
-def run_command(tmp_path, monkeypatch):
-    monkeypatch.setattr(command, "COMMITTED", tmp_path / "committed.json")
-    monkeypatch.setattr(command, "LOCAL", tmp_path / "build/local.json")
-
+def run_command(monkeypatch):
     def run(run_seed, *words, minutes=1e-9):
         monkeypatch.setattr(command, "FAMILIES", [family(run_seed)])
         return command.main(["--minutes", str(minutes), "--jobs", "1", *map(str, words)])
@@ -78,36 +76,23 @@ def run_command(tmp_path, monkeypatch):
     return run
 
 
-def test_ranges_merge_only_where_no_seed_is_missing():
-    assert ranges.merged([(7, 9), (0, 3), (4, 5), (1, 2)]) == [(0, 5), (7, 9)]
-
-
-def test_each_search_starts_where_the_last_one_ended(run_command, tmp_path, capsys):
-    file = tmp_path / "ranges.json"
-    file.write_text('{"passes": [[20, 29]], "another": [[1, 2]]}')
-    assert [run_command(passes, "--ranges", file) for _ in range(2)] == [0, 0]
-    assert json.loads(file.read_text()) == {"passes": [[20, 31]], "another": [[1, 2]]}
-    assert "seeds 31..31\n           2 grants\n1 runs, 0 failed\n" in capsys.readouterr().out
-
-
-def test_a_search_without_a_file_skips_the_committed_ranges_and_leaves_them_alone(run_command):
-    command.COMMITTED.write_text('{"passes": [[10, 99]]}')
+def test_each_search_has_another_start_and_prints_how_to_repeat_it(run_command, capsys):
     assert [run_command(passes) for _ in range(2)] == [0, 0]
-    assert ranges.load(command.LOCAL) == {"passes": [(100, 101)]}
-    assert command.COMMITTED.read_text() == '{"passes": [[10, 99]]}'
+    one, other = map(int, re.findall(r"with --start (\d+)", capsys.readouterr().out))
+    assert one != other
+    assert run_command(passes, "--start", one) == 0
+    assert f"from seed {FIRST + one}\n           2 grants\n1 runs, 0 failed\n" in capsys.readouterr().out
 
 
-def test_a_damaged_file_is_refused_and_kept(run_command, tmp_path, capsys):
-    file = tmp_path / "ranges.json"
-    file.write_text('{"passes": 5}')
+@pytest.mark.parametrize("start", [-1, STARTS])
+def test_a_start_outside_the_families_is_refused(run_command, capsys, start):
     with pytest.raises(SystemExit, match="2"):
-        run_command(passes, "--ranges", file)
-    assert f"{file} is not a file of ranges" in capsys.readouterr().err
-    assert file.read_text() == '{"passes": 5}'
+        run_command(passes, "--start", start)
+    assert "--start must be from 0 to" in capsys.readouterr().err
 
 
 def test_a_failure_exits_with_1_and_says_how_to_replay_it(run_command, capsys):
-    assert run_command(fails) == 1
+    assert run_command(fails, "--start", 0) == 1
     assert capsys.readouterr().out.splitlines()[-3:] == [
         "FAILED fails seed 10: Violation: one holder: a and b",
         "  Replay: python -m tests.example --seed 10",
@@ -115,13 +100,12 @@ def test_a_failure_exits_with_1_and_says_how_to_replay_it(run_command, capsys):
     ]
 
 
-def test_ctrl_c_reports_and_records_only_the_runs_that_ended(run_command, capsys):
+def test_ctrl_c_reports_only_the_runs_that_ended(run_command, capsys):
     former = signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores it.
     try:
-        assert run_command(interrupts_at_the_third_seed, minutes=1) == 128 + signal.SIGINT
+        assert run_command(interrupts_at_the_third_seed, "--start", 0, minutes=1) == 128 + signal.SIGINT
     finally:
         signal.signal(signal.SIGINT, former)
-    assert ranges.load(command.LOCAL) == {"interrupts_at_the_third_seed": [(10, 11)]}
     assert capsys.readouterr().out.endswith("2 runs, 0 failed\n")
 
 
@@ -159,19 +143,20 @@ def test_a_process_is_replaced_before_a_leak_can_grow(monkeypatch):
 
 def test_the_next_run_goes_to_the_family_that_has_used_the_least_of_its_share():
     small, large = family(passes, share=1), family(names_its_process, share=3)
-    found = Search([small, large], {})
+    found = Search([small, large], 0)
     found.totals[small].spent_s, found.totals[large].spent_s = 100, 200
     found.run(minutes=1e-9, jobs=1)
-    assert found.ranges == {small.name: [], large.name: [(10, 10)]}
+    assert (found.totals[small].runs, found.totals[large].runs) == (0, 1)
 
 
-def test_the_committed_ranges_belong_to_the_families():
-    assert ranges.load(command.COMMITTED).keys() <= {each.name for each in FAMILIES}
+def test_no_start_comes_near_the_seeds_of_the_simulators_next_family():
+    firsts = sorted(each.first_seed for each in FAMILIES if each.program == "tests.sim")
+    assert all(first + 2 * STARTS < following for first, following in itertools.pairwise(firsts))
 
 
 @pytest.mark.slow
 def test_every_family_runs_and_has_a_program_that_replays_it():
-    found = Search([each._replace(first_seed=each.first_seed - RESERVED) for each in FAMILIES], {})
+    found = Search([each._replace(first_seed=each.first_seed - RESERVED) for each in FAMILIES], 0)
     found.run(minutes=1e-9, jobs=len(FAMILIES))
     assert not found.failures
     assert all(totals.runs == 1 and totals.exercised.total() for totals in found.totals.values())
