@@ -1,6 +1,6 @@
 """List the public declarations of compiled JVM classes.
 
-`python -m tests.project.compatibility.jvm_surface FOLDER...` prints the lines for `released_jvm.txt`.
+`released_jvm.txt` is this list for the last release. Only a release changes the file, with `make public-names`.
 """
 
 import re

@@ -1,14 +1,14 @@
 """Scripts that change tokens on hosts which each run their node from a clone of the cluster directory.
 
-Such a script delivers the files itself, so since 2.0 it passes `--files-only`. `TESTS_RELEASE=COMMIT` runs the scripts
-without it, with that commit's command and nodes instead of this checkout's.
+Such a script delivers the files itself, so it passes `--files-only`. `TESTS_RELEASE=COMMIT` runs the scripts with that
+commit's command and nodes instead of this checkout's.
 """
 
 import shutil
 
 import pytest
 
-from tests.project.compatibility.builds import RELEASE, source
+from tests.project.compatibility.builds import source
 from tests.support.cluster import NodeProcess, run_ticketing
 from tests.support.waiting import until_sync
 
@@ -22,7 +22,7 @@ def ticketing(folder, *words):
 
 
 def change(clone, *words):
-    done = ticketing(clone, "token", *words, "--dir", clone, *([] if RELEASE else ["--files-only"]))
+    done = ticketing(clone, "token", *words, "--dir", clone, "--files-only")
     assert done.status == 0, done
 
 
@@ -80,7 +80,6 @@ async def test_a_script_adds_a_token_on_each_host_and_a_later_one_removes_others
     until_sync(lambda: works(clones[0], "reports"), "the new token works", 60)
 
 
-@pytest.mark.skipif(bool(RELEASE), reason="the release exits with 0")
-async def test_a_script_from_1_10_stops_at_its_first_command_and_names_the_option(hosts):
+async def test_a_script_without_files_only_stops_at_its_first_command_and_names_the_option(hosts):
     done = ticketing(hosts[1][0], "token", "remove", NAMES[0], "--yes")
     assert (done.status, "--files-only" in done.error) == (9, True), done

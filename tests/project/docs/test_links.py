@@ -75,11 +75,15 @@ def defines(file, dotted_name):
 def test_what_the_last_releases_messages_and_alert_rules_print():
     """test_incident_pages.py checks the alerts' anchors in runbooks.md."""
     printed = """
-        guides/testing.md  operations/kubernetes.md
+        concepts/guarantees.md#the-verdict  guides/fencing.md  guides/testing.md  operations/close-a-leak.md
+        operations/company-ca.md  operations/kubernetes.md
         operations/quorum-loss.md#recover-with-a-majority  operations/quorum-loss.md#without-an-operator
-        operations/replace-a-node.md#retire-a-host  operations/restart-and-upgrade.md  operations/runbooks.md
-        operations/set-up.md  packages.md#choose-one-python-distribution  reference/clients.md
-        ../UPGRADING.md#client-compatibility  reference/configuration.md  reference/exit-codes.md
+        operations/replace-a-node.md#resize  operations/replace-a-node.md#retire-a-host
+        operations/restart-and-upgrade.md  operations/runbooks.md  operations/set-up.md#share-the-cluster-directory
+        operations/set-up.md#use-the-compiled-build  operations/troubleshooting.md#clocks
+        packages.md#choose-one-python-distribution  reference/admin-api.md  reference/clients.md
+        reference/configuration.md  reference/exit-codes.md  reference/limits.md  reference/log-events.md
+        reference/metrics.md  reference/state-files.md  reference/telemetry.md
     """
     pointers = [pointer.partition("#") for pointer in printed.split()]
     assert [path for path, _, anchor in pointers if not exists(PROJECT / "docs" / path, anchor)] == []
