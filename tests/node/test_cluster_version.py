@@ -1,7 +1,4 @@
-"""A process that may hold weights has cluster version 2, whatever its own file says.
-
-tests/processes/procedures/test_finish_upgrade.py has the cases with real processes of 1.10.
-"""
+"""A process that may hold weights has cluster version 2, whatever its own file says."""
 
 import msgspec
 import pytest
