@@ -293,3 +293,15 @@ def test_legacy_clients_can_be_refused(tmp_path):
     assert load(
         tmp_path, replaced("[node]", "[node]\nrefuse_legacy_clients = true")
     ).settings.node.refuse_legacy_clients
+
+
+def test_a_file_with_legacy_resend_loads_and_warns_only_if_it_is_on(tmp_path):
+    without = load(tmp_path, GOOD)
+    off, on = (
+        load(tmp_path, replaced("[node]", f"[node]\nlegacy_resend = {value}")) for value in ("false", "true")
+    )
+    assert off.settings.node == on.settings.node == without.settings.node
+    assert off.warnings == ()
+    (warning,) = on.warnings
+    assert "node.legacy_resend" in str(warning)
+    assert "remove this key" in str(warning)

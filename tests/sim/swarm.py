@@ -105,8 +105,7 @@ class Swarm:
         self.form_first = not self.long or choice((True, True, False))
         """The operator passes `--first`."""
         self.standalone = chance(1 / 30)
-        self.legacy_resend = chance(1 / 8)
-        self.resend: float = choice((0.5, 1.0)) if self.legacy_resend else choice((0.0, 0.0, 0.0, 0.3))
+        self.resend: float = choice((0.5, 1.0)) if chance(1 / 8) else choice((0.0, 0.0, 0.0, 0.3))
         """The probability that a client resends an unanswered request with the same owner."""
         self.revokes = per_minute(0, 0, 0, 30)
         self.replaces = per_minute(0, 0, 0, 0, 4)

@@ -35,7 +35,6 @@ class Request:
     key: bytes
     lease: int = 0
     found: bool = False
-    acquire: Acquire | None = None
 
 
 @dataclass(eq=False)
@@ -72,15 +71,14 @@ class Holder:
     owner: int
     lease: int
     stamp_ns: int
-    session: Client | None
+    session: Client
     renewal: int = 0
-    answers: list[list[Any]] = field(default_factory=list)
-    """[session, whether it was handed to the transport] of each answer with this token."""
+    delivered: bool = False
+    """The reply with this token was handed to the transport."""
 
 
 class Model:
-    def __init__(self, *, legacy: bool) -> None:
-        self.legacy = legacy
+    def __init__(self) -> None:
         self.now = 0
         self.gate = True
         self.budget = "full"
@@ -129,43 +127,12 @@ class Model:
     def try_waiter(self, key: bytes) -> Acquire | None:
         return next((a for a in self.queue(key) if not a.wait and not a.session.ended), None)
 
-    def rivals(self, key: bytes, owner: int, lease: int = 0) -> list[Acquire]:
-        return [
-            a
-            for a in self.queue(key)
-            if a.owner == owner and self.live(a) and (not lease or a.lease == lease)
-        ]
-
-    def resends(self, key: bytes) -> list[Request]:
-        requests = [*self.barrier_next, *(request for requests in self.barriers for request in requests)]
-        return [
-            request
-            for request in requests
-            if request.kind == "resend" and request.key == key and not request.session.ended
-        ]
-
-    def lost(self, holder: Holder) -> bool:
-        """Return whether a resend may receive this grant again."""
-        return self.legacy and (holder.session is None or holder.session.ended)
-
-    def find_resends(self, key: bytes) -> None:
-        holder = self.held.get(key)
-        if holder is not None and self.lost(holder):
-            if not self.undeliverable(key) and any(request.key == key for request in self.backlog):
-                return
-            for acquire in self.rivals(key, holder.owner):
-                self.waiting.remove(acquire)
-                self.barrier_next.append(
-                    Request("resend", acquire.session, holder.token, key, acquire=acquire)
-                )
+    def rivals(self, key: bytes, owner: int, lease: int) -> list[Acquire]:
+        return [a for a in self.queue(key) if (a.owner, a.lease) == (owner, lease) and self.live(a)]
 
     def undeliverable(self, key: bytes) -> bool:
         holder = self.held.get(key)
-        if holder is None or holder.session is None or not holder.session.ended:
-            return False
-        if any(handed or not session.ended for session, handed in holder.answers):
-            return False
-        return not any(request.number == holder.token for request in self.resends(key))
+        return holder is not None and holder.session.ended and not holder.delivered
 
     # --- proposals
 
@@ -208,7 +175,6 @@ class Model:
     def settle_idle(self, key: bytes) -> None:
         while key not in self.flights:
             holder = self.held.get(key)
-            self.find_resends(key)
             if self.undeliverable(key):
                 if not self.end(key, None):
                     break
@@ -310,9 +276,6 @@ class Model:
             assert flight is not None
             flight.next = acquire
             return
-        if flight is None and holder is not None and holder.owner == owner and self.lost(holder):
-            self.barrier_next.append(Request("resend", acquire.session, holder.token, key, acquire=acquire))
-            return
         if acquire.wait:
             self.waiting.append(acquire)
         elif flight is not None:
@@ -363,10 +326,6 @@ class Model:
             and not self.cancelling(owner)
             and not (flight is not None and flight.next is not None and flight.next.owner == owner)
             and not (holder is not None and holder.owner == owner)
-            and not any(
-                request.acquire is not None and request.acquire.owner == owner
-                for request in self.resends(key)
-            )
         ):
             self.waiting.remove(mine[0])
             self.reply(session, "R", owner, key)
@@ -425,18 +384,12 @@ class Model:
         if after is not None:
             token = self.next_token
             self.next_token += 1
-            self.held[key] = new = Holder(token, after.owner, after.lease, self.now, after.session)
-            self.grant(key, new, after, max(0, command.taken_ns - after.read_ns) // MS)
+            self.held[key] = Holder(token, after.owner, after.lease, self.now, after.session)
+            waited_ms = max(0, command.taken_ns - after.read_ns) // MS
+            letter = f"A{token}" if after.op == "A" else f"G{token}/{waited_ms}"
+            self.reply(after.session, letter, after.owner, key)
         if request is not None:
             self.answered(request, "R")
-
-    def grant(self, key: bytes, holder: Holder, acquire: Acquire, waited_ms: int) -> None:
-        if acquire.session.ended:
-            return
-        letter = f"A{holder.token}" if acquire.op == "A" else f"G{holder.token}/{waited_ms}"
-        self.reply(acquire.session, letter, acquire.owner, key)
-        holder.session = acquire.session
-        holder.answers.append([acquire.session, False])
 
     def extended(self, command: Command) -> None:
         holder = self.held[command.key]
@@ -457,9 +410,8 @@ class Model:
 
     def write(self) -> None:
         for holder in self.held.values():
-            for answer in holder.answers:
-                if not answer[0].ended:
-                    answer[1] = True
+            if not holder.session.ended:
+                holder.delivered = True
 
     def barrier_begun(self) -> None:
         self.barriers.append(self.barrier_next)
@@ -469,31 +421,12 @@ class Model:
         while self.barriers[0]:
             request = self.barriers[0].pop(0)
             holder = self.held.get(request.key)
-            if request.kind == "resend":
-                if not request.session.ended:
-                    self.answer_resend(request, holder)
-            elif holder is not None and holder.token == request.number:
+            if holder is not None and holder.token == request.number:
                 self.backlog.append(request)
             else:
                 self.answered(request, "N")
             self.settle(request.key)
         self.barriers.pop(0)
-
-    def answer_resend(self, request: Request, holder: Holder | None) -> None:
-        acquire = request.acquire
-        assert acquire is not None
-        if (
-            holder is not None
-            and holder.token == request.number
-            and request.key not in self.flights
-            and acquire.owner not in self.ring
-            and not self.cancelling(acquire.owner)
-        ):
-            self.grant(request.key, holder, acquire, 0)
-        elif acquire.due_ns <= self.now:
-            self.reply(acquire.session, "T", acquire.owner, request.key)
-        else:
-            self.acquire(acquire)
 
     def step_down(self) -> list[str]:
         """Return the sorted titles of the sessions with unanswerable requests."""

@@ -22,15 +22,12 @@ class Scene:
     def __init__(self, state: str) -> None:
         self.a, self.h, self.me = Client("a"), Client("h"), Client("me")
         self.token = 0
-        words, _, rest = state.partition(": ")
-        legacy = words == "resend"
-        state = rest if legacy else state
         base, *notes = state.split(", ")
         limits = ManagerLimits(waiters_per_key=0) if "at a bound" in notes else None
         table = LockTable(1_000)
         if base == "held from an earlier term":
             table.apply([ChangeOwner(b"k", 0, OWNER + 1, 20)], 0)
-        self.harness = Harness(limits, legacy=legacy, table=table)
+        self.harness = Harness(limits, table=table)
         self.harness.now = 15_000_000_000  # the earlier term's lease is still running
         self._base(base, waited="waited" in notes)
         if "closed" in notes:
