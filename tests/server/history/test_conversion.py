@@ -20,7 +20,7 @@ from tests.server.history import random_history, sale
 from tests.server.history.grants import run_in, set_free
 from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
 from tests.support.cluster import checkout
-from tests.support.releases import LAST_RELEASE
+from tests.support.releases import LAST_RELEASE, LAST_VERSION, RELEASES
 from tests.support.sampling import sample
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import RELEASED, GrantRow
@@ -274,21 +274,21 @@ def test_full_disk_pauses_the_conversion(old_version, store, tmp_path, monkeypat
     assert exported(store) == whole
 
 
-@pytest.fixture
-def last_release(old_version):
-    """Like `old_version`. Each of its writes converts one span."""
-    return partial(old_version, program=checkout(LAST_RELEASE), turn_s=0)
+@pytest.fixture(params=[RELEASES["1.10.0"], LAST_RELEASE], ids=["1.10.0", LAST_VERSION])
+def converting_release(request, old_version):
+    """Like `old_version`, for a release that converts format 1. Each of its writes converts one span."""
+    return partial(old_version, program=checkout(request.param), turn_s=0)
 
 
 @pytest.mark.parametrize("writes", sample(range(1, SPANS + 1), [1, SPANS]))
 @pytest.mark.parametrize("grows", [False, True], ids=["as left", "old file has grown since"])
-def test_conversion_that_the_last_release_began_ends_whole(
-    old_version, last_release, tmp_path, writes, grows
+def test_conversion_that_an_earlier_release_began_ends_whole(
+    old_version, converting_release, tmp_path, writes, grows
 ):
     (whole,) = old_version(tmp_path / "whole")
     folder, upgrade = tmp_path / "mixed", 32 if grows else SECONDS - writes
     old_version(folder, end=upgrade - 1)
-    last_release(folder, first=upgrade - 1, end=upgrade + writes - grows)
+    converting_release(folder, first=upgrade - 1, end=upgrade + writes - grows)
     if grows:
         old_version(folder, first=upgrade + writes - 1)
     assert (folder / FOLDER / OLD_FILE).exists()
@@ -300,13 +300,13 @@ def test_conversion_that_the_last_release_began_ends_whole(
 
 @pytest.mark.usefixtures("one_span_a_write", "disk")
 @pytest.mark.parametrize("writes", sample(range(1, SPANS + 1), [2, SPANS]))
-def test_rollback_to_the_last_release_has_everything(old_version, last_release, tmp_path, writes):
+def test_rollback_to_an_earlier_release_has_everything(old_version, converting_release, tmp_path, writes):
     expected = old_version(tmp_path / "whole")
     folder, upgrade = tmp_path / "mixed", 26
     old_version(folder, end=upgrade)
     with opened(folder) as store:
         record(store, SEED, CALM, upgrade, upgrade + writes)
-    assert last_release(folder, first=upgrade + writes) == expected
+    assert converting_release(folder, first=upgrade + writes) == expected
 
 
 @pytest.mark.usefixtures("one_span_a_write")
