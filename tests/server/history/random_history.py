@@ -147,7 +147,9 @@ def answers(store, seed, count):
 
 def run(folder, seed, busy, first, end, count, turn_s=None):
     if turn_s is not None:
-        store_module.TURN_S = turn_s
+        # In version 1.10 the store converts the old file itself.
+        converter = sys.modules.get("ticketing.server.history.format1.migration", store_module)
+        converter.TURN_S = turn_s
     with closing(store_module.HistoryStore(Path(folder), HistorySettings())) as store:
         record(store, seed, busy, first, end)
         return answers(store, seed, count)

@@ -20,7 +20,7 @@ from tests.server.history import random_history, sale
 from tests.server.history.grants import run_in, set_free
 from tests.server.history.random_history import END_MS, SECONDS, answers, exported, page_of, record, searched
 from tests.support.cluster import checkout
-from tests.support.releases import LAST_RELEASE, LAST_VERSION, RELEASES
+from tests.support.releases import LAST_VERSION, RELEASES
 from tests.support.sampling import sample
 from ticketing.node.admin.history import Search
 from ticketing.node.admin.recorder import RELEASED, GrantRow
@@ -274,16 +274,21 @@ def test_full_disk_pauses_the_conversion(old_version, store, tmp_path, monkeypat
     assert exported(store) == whole
 
 
-@pytest.fixture(params=[RELEASES["1.10.0"], LAST_RELEASE], ids=["1.10.0", LAST_VERSION])
-def converting_release(request, old_version):
+@pytest.fixture(params=["1.10.0", LAST_VERSION])
+def converting_version(request):
+    return request.param
+
+
+@pytest.fixture
+def converting_release(converting_version, old_version):
     """Like `old_version`, for a release that converts format 1. Each of its writes converts one span."""
-    return partial(old_version, program=checkout(request.param), turn_s=0)
+    return partial(old_version, program=checkout(RELEASES[converting_version]), turn_s=0)
 
 
 @pytest.mark.parametrize("writes", sample(range(1, SPANS + 1), [1, SPANS]))
 @pytest.mark.parametrize("grows", [False, True], ids=["as left", "old file has grown since"])
 def test_conversion_that_an_earlier_release_began_ends_whole(
-    old_version, converting_release, tmp_path, writes, grows
+    old_version, converting_version, converting_release, tmp_path, writes, grows
 ):
     (whole,) = old_version(tmp_path / "whole")
     folder, upgrade = tmp_path / "mixed", 32 if grows else SECONDS - writes
@@ -291,7 +296,9 @@ def test_conversion_that_an_earlier_release_began_ends_whole(
     converting_release(folder, first=upgrade - 1, end=upgrade + writes - grows)
     if grows:
         old_version(folder, first=upgrade + writes - 1)
-    assert (folder / FOLDER / OLD_FILE).exists()
+    # Only 1.10 keeps the old file after it has converted the last span.
+    unfinished = grows or writes < SPANS
+    assert (folder / FOLDER / OLD_FILE).exists() == (unfinished or converting_version == "1.10.0")
     (again,) = converted(folder)
     assert (again["export"]["grants"], again["events"]) == (whole["export"]["grants"], whole["events"])
     assert all(gap in again["export"]["gaps"] for gap in whole["export"]["gaps"])
