@@ -8,13 +8,12 @@ import {
   type Fenced,
   type FenceOptions,
   NoTransactionError,
-  prepareFence,
   reader,
-  requireTransaction,
   runner,
 } from "./marks.js";
 import { MySqlMarks } from "./mysql-marks.js";
 import { sender } from "./mysql2.js";
+import { PgMarks, requireTransaction } from "./pg-marks.js";
 
 /**
  * Checks a ticket's fencing token against the mark of each of its keys, and raises the marks to it.
@@ -43,8 +42,8 @@ export async function advanceMarks(
     if (!connection) throw new NoTransactionError();
     return new MySqlMarks(sender(connection), checked.table, ticket).advanceAfterReads();
   }
-  const fence = prepareFence(ticket, checked);
+  const marks = new PgMarks(ticket, checked);
   const read = reader(runner(database));
   await requireTransaction(read);
-  await fence(read);
+  await marks.advance(read);
 }

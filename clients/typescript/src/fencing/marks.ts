@@ -1,12 +1,14 @@
-/** The `ticketing_marks` table, and its statements on PostgreSQL, which take the same locks as the other libraries. */
+/**
+ * What fencing needs on every database: the `ticketing_marks` table, the options, the errors, and a way to run a
+ * statement through any driver. `pg-marks.ts` and `mysql-marks.ts` have the statements that advance the marks.
+ */
 
-import { checkDuration, checkKeys, checkOptions, checkSlots, checkToken, invalid } from "../core/checks.js";
+import { checkDuration, checkKeys, checkOptions, checkSlots, invalid } from "../core/checks.js";
 import { InvalidInputError, quote } from "../core/errors.js";
 import { jsonFields, ownJson } from "../core/json.js";
 import { DEFAULT_MS } from "../demand.js";
 
 const IDLE_TIMEOUT_MS_MAX = 86_400_000;
-const IDLE_SETTING = "'idle_in_transaction_session_timeout'";
 const MYSQL_COLUMNS = "(`key` VARBINARY(255) PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB";
 const COLUMNS = {
   postgresql: '(key text COLLATE "C" PRIMARY KEY, token bigint NOT NULL)',
@@ -163,106 +165,6 @@ export function refuseOtherDatabases(error: unknown): unknown {
   return foreign ? Object.assign(unsupportedDatabase(), { cause: error }) : error;
 }
 
-/** A query function hides its connection, so only the server can say whether two statements share a transaction. */
-export async function requireTransaction(read: Read): Promise<void> {
-  // Pgpool-II would send a first SELECT to a standby, which has no transaction ids.
-  const id = async () => (await read("/*NO LOAD BALANCE*/ SELECT txid_current()::text AS value"))[0].value;
-  const first = await id().catch((error) => Promise.reject(refuseOtherDatabases(error)));
-  if (first !== (await id())) throw new NoTransactionError();
-}
-
-/** Checks a ticket, and returns the function that advances its marks. */
-export function prepareFence(
-  ticket: Fenced,
-  options: CheckedOptions,
-  { onlyTicket = false } = {},
-): (read: Read) => Promise<void> {
-  const token = checkToken(ticket?.token);
-  const keys = markKeys(ticket);
-  const { table } = options;
-  const { ms, chosen } = idleLimit(ticket, options);
-  const own = `NULLIF(1000 * extract(epoch FROM current_setting(${IDLE_SETTING})::interval), 0)`;
-  // The limit travels with the marks, because every round trip delays the next holder.
-  const limit = chosen ? ms : `LEAST(${ms}, ${own})`;
-  const columns = ms === Infinity ? "" : `, set_config(${IDLE_SETTING}, ${limit}::bigint::text, true)`;
-  // A slot has no readers, and thousands of advisory locks would fill the server's lock table.
-  const filter = checkSlots(ticket).length > 0 ? "true" : awaitReaders(table, onlyTicket);
-  return async (read) => {
-    const raise = (some: string[]) => raiseMarks(read, table, some, token, filter, columns);
-    const marks = ticket.shared ? [] : await raise(keys);
-    for (const [index, key] of keys.entries()) {
-      // A query function may pass on only the first row.
-      const row =
-        marks[index] ?? (ticket.shared ? await lockMark(read, table, key, columns) : (await raise([key]))[0]);
-      const mark = row.value;
-      if (!mark) throw unreadable();
-      if (BigInt(mark) > token) throw new StaleTokenError(key, token, BigInt(mark));
-    }
-  };
-}
-
-/**
- * Returns `text` as an SQL expression. Every ASCII character that PostgreSQL or a driver could take for syntax becomes
- * a hexadecimal escape. An `E` string reads those the same way under every server setting.
- */
-function literal(text: string): string {
-  const hex = (character: string) => `\\x${character.charCodeAt(0).toString(16).padStart(2, "0")}`;
-  return `E'${text.replace(/[^\w ./\u0080-\uffff-]/g, hex)}'::text`;
-}
-
-/** Returns the marks in the order of `keys`. The server evaluates `filter` for each key before it locks that row. */
-function raiseMarks(
-  read: Read,
-  table: string,
-  keys: string[],
-  token: bigint,
-  filter: string,
-  columns: string,
-): ReturnType<Read> {
-  return read(
-    `INSERT INTO ${table} AS mark (key, token)
-      SELECT wanted.key, ${token}::bigint FROM (VALUES (${keys.map(literal).join("), (")})) AS wanted (key) WHERE ${filter}
-      ON CONFLICT (key) DO UPDATE SET token = GREATEST(mark.token, excluded.token)
-      RETURNING token::text AS value${columns}`,
-  );
-}
-
-/**
- * A key that nobody has written may have no row to lock, so its readers and writers meet at an advisory lock. The look
- * at the table locks the row, so that pruning cannot remove it meanwhile.
- *
- * At SERIALIZABLE, that look conflicts with the writers of other keys, so a transaction's `onlyTicket` takes the advisory
- * lock without it. A transaction with thousands of tickets would run out of those locks.
- */
-function awaitReaders(table: string, onlyTicket: boolean): string {
-  const lock = "pg_advisory_xact_lock(hashtextextended(wanted.key, 1)) IS NOT NULL";
-  return `CASE WHEN ${onlyTicket} AND current_setting('transaction_isolation') = 'serializable' THEN ${lock}
-    WHEN (SELECT true FROM ${table} AS known WHERE known.key = wanted.key AND known.token > 0 FOR NO KEY UPDATE) THEN true
-    ELSE ${lock} END`;
-}
-
-/**
- * The inserted row stops writers that take no advisory lock. Only one reader inserts it, or the others would wait for
- * that one. At stricter isolation levels every reader inserts, which is how PostgreSQL detects an old snapshot.
- */
-async function lockMark(read: Read, table: string, key: string, columns: string): Promise<Row> {
-  const text = literal(key);
-  const locked = `(SELECT token::text FROM ${table} WHERE key = ${text} FOR SHARE)`;
-  const [mark] = await read(
-    `WITH ticketing_added AS (
-      INSERT INTO ${table} (key, token) SELECT ${text}, 0 WHERE CASE
-        WHEN current_setting('transaction_isolation') <> 'read committed' THEN true
-        WHEN EXISTS ${locked} THEN false
-        WHEN pg_advisory_xact_lock_shared(hashtextextended(${text}, 1)) IS NOT NULL
-          THEN pg_try_advisory_xact_lock(hashtextextended(${text}, 2)) END
-      ON CONFLICT (key) DO NOTHING RETURNING token)
-    SELECT COALESCE((SELECT token::text FROM ticketing_added), ${locked}, '') AS value${columns}`,
-  );
-  if (mark.value) return mark;
-  // A writer may have committed the first mark after that statement took its snapshot.
-  return (await read(`SELECT COALESCE(${locked}, '0') AS value${columns}`))[0];
-}
-
 /** All libraries lock the rows in UTF-8 byte order, so that overlapping key sets cannot deadlock. */
 export function markKeys(ticket: Fenced): string[] {
   // A lone `slot` may be only the first of several.
@@ -302,7 +204,7 @@ export function unsupportedDatabase(): Error {
   );
 }
 
-function unreadable(): Error {
+export function unreadable(): Error {
   return invalid(
     "database",
     {},
