@@ -86,8 +86,8 @@ record Call<T>(Executor callbacks, CompletableFuture<T> result, Runnable start, 
   }
 
   static Throwable unwrap(Throwable error) {
-    return error instanceof CompletionException && error.getCause() != null
-        ? error.getCause()
+    return error instanceof CompletionException wrapper && wrapper.getCause() != null
+        ? wrapper.getCause()
         : error;
   }
 

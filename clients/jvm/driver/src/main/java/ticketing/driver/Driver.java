@@ -296,18 +296,15 @@ public final class Driver {
   }
 
   private static Map<String, Object> failure(int id, Throwable thrown) {
-    Throwable error = thrown instanceof CompletionException ? thrown.getCause() : thrown;
-    String kind = "driver";
-    if (error instanceof TicketException known) {
-      kind =
-          known.getCause() instanceof Candidate.WorkFailure
-              ? "work"
-              : known.kind().name().toLowerCase(Locale.ROOT);
-    } else if (error instanceof CancellationException || error instanceof InterruptedException) {
-      kind = "dropped";
-    } else if (error instanceof Candidate.WorkFailure) {
-      kind = "work";
-    }
+    Throwable error = thrown instanceof CompletionException wrapper ? wrapper.getCause() : thrown;
+    String kind =
+        switch (error) {
+          case TicketException known when known.getCause() instanceof Candidate.WorkFailure -> "work";
+          case TicketException known -> known.kind().name().toLowerCase(Locale.ROOT);
+          case CancellationException _, InterruptedException _ -> "dropped";
+          case Candidate.WorkFailure _ -> "work";
+          default -> "driver";
+        };
     Map<String, Object> answer = object("id", id, "error", kind, "message", error.toString());
     answer.put("unavailable", error instanceof TicketException known && known.isUnavailable());
     if (error instanceof InvalidInputException invalid) {

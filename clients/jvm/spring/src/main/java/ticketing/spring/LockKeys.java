@@ -39,12 +39,12 @@ final class LockKeys {
       items.forEach(LockKeys::checkStable);
     } else if (value instanceof Optional<?> item) {
       item.ifPresent(LockKeys::checkStable);
-    } else if (value instanceof Record && Modifier.isFinal(toString.getModifiers())) {
+    } else if (value instanceof Record record && Modifier.isFinal(toString.getModifiers())) {
       // The compiler's toString(), which is final, prints every component.
-      for (RecordComponent component : value.getClass().getRecordComponents()) {
+      for (RecordComponent component : record.getClass().getRecordComponents()) {
         Method accessor = component.getAccessor();
         if (accessor.trySetAccessible()) {
-          checkStable(ReflectionUtils.invokeMethod(accessor, value));
+          checkStable(ReflectionUtils.invokeMethod(accessor, record));
         }
       }
     }
