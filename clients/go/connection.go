@@ -146,7 +146,7 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 		return g, newError(ErrProtocol, "%v; use the node's client port, 5225 by default", err)
 	}
 	if !g.Complete {
-		return g, newError(ErrUnsupported, "the node is too old for this library; upgrade the cluster to 1.10 or later")
+		return g, newError(ErrUnsupported, "the node is too old for this library; upgrade the cluster to 2.0 or later")
 	}
 	// The program's start counts too, because testing/synctest sets the date to the year 2000.
 	if date := g.Domain.Date(); min(time.Until(date), date.Sub(started)) > futureDomainMax && !b.settings.futureDomain {

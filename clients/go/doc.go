@@ -8,7 +8,7 @@
 //
 // Test code that takes locks with the package ticketingtest.
 //
-// Every method is safe for concurrent use. The nodes must run version 1.10 or later.
+// Every method is safe for concurrent use. The nodes must run version 2.0 or later.
 package ticketing
 
 // The files named engine*.go make every decision and do no I/O. The Broker calls them under one mutex, from the

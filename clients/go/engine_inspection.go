@@ -57,11 +57,7 @@ func (e *engine) writeInspection(q *inspection, s *session) {
 	e.leaveSession(q)
 	q.session, q.id, q.sentAt = s, e.newID(), e.now
 	s.inspections[q.id] = q
-	token := q.token
-	if s.Weights && !q.isCheck {
-		token |= wire.WeightsBit
-	}
-	e.write(s, wire.AppendInspect(s.output, q.id, q.version, token, q.key))
+	e.write(s, wire.AppendInspect(s.output, q.id, q.version, q.token|wire.WeightsBit, q.key))
 }
 
 func (e *engine) leaveSession(q *inspection) {

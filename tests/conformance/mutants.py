@@ -334,8 +334,8 @@ MUTANTS = (
         "old-node-accepted",
         "an_old_node_is_refused_with_the_next_step",
         "protocol/handshake.py",
-        "self.exact_waits, self.queue_full",
-        "self.exact_waits",
+        "and self.weights",
+        "",
     ),
     Mutant(
         "file-of-another-cluster-followed",

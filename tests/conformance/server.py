@@ -104,8 +104,7 @@ class Session(asyncio.Protocol):
 
     def usual_banner(self) -> bytes:
         server = self.server
-        head = "TICKETING/1+x+w+r+i+m+f"
-        head += "+c" if server.has_weights else ""
+        head = "TICKETING/1+x+w+r+i+m+f+c"
         head += "+o" if server.in_outage else ""
         head += "+s" if server.standalone else ""
         head += f"+d={server.domain}" if server.domain else ""
@@ -207,8 +206,6 @@ class Server:
         """Delays everything that the server sends."""
         self.scripts_inspections = False
         """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
-        self.has_weights = True
-        """The banner has `+c`, which a node of 1.10 lacks."""
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.leader: str | None = OWN
@@ -275,8 +272,6 @@ class Server:
                 self.broadcast(wire.KEEP_ALIVE)
 
     def take(self, request: Request) -> None:
-        if request.frame.reads_weights and not self.has_weights:
-            self.fault = f"an inspection asks a node without +c for weights: {request.frame}"
         if request.frame.key == PROBE.encode():
             # A client cancels a probe that is on its way when the leader changes.
             self.probes += request.frame.opcode != "C"

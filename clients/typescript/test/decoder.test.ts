@@ -94,7 +94,7 @@ test("a damaged stream closes the session and fails only the call", async (conte
       const server = createServer((socket) => {
         const node = `node.invalid:${socket.localPort}`;
         socket.on("error", () => {});
-        socket.write(`TICKETING/1+x+w+r+i+m+f+d=1.0000000000000000+n=${node} 0123456789abcdef\nL${node}\n`);
+        socket.write(`TICKETING/1+x+w+r+i+m+f+c+d=1.0000000000000000+n=${node} 0123456789abcdef\nL${node}\n`);
         socket.on("data", (data) => {
           if (data.includes("seat\n")) {
             socket.write(Buffer.concat([stream, Buffer.alloc(2 * FRAME_BYTES_MAX, "Z")]));

@@ -74,7 +74,9 @@ export class ModelCluster {
       () => socket.writable && this.sockets.has(socket) && socket.write("\n"),
       1000,
     );
-    socket.write(`TICKETING/1+x+w+r+i+m+f+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`);
+    socket.write(
+      `TICKETING/1+x+w+r+i+m+f+c+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`,
+    );
     socket.on("error", () => {});
     socket.on("close", () => {
       clearInterval(keepAlive);

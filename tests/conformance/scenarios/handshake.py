@@ -69,7 +69,7 @@ async def a_banner_of_another_protocol_is_refused(ctx: Context) -> None:
 
 @scenario("client-wire-protocol")
 async def a_nonce_of_fewer_than_sixteen_characters_is_refused(ctx: Context) -> None:
-    server = await ctx.server(banner=b"TICKETING/1+x+w+r+i+m+f+d=%s 0123456789abcde\n" % DOMAIN.encode())
+    server = await ctx.server(banner=b"TICKETING/1+x+w+r+i+m+f+c+d=%s 0123456789abcde\n" % DOMAIN.encode())
     broker = await ctx.broker(server)
     assert await broker.acquire().kind() == "protocol"
     assert not any(session.received for session in server.sessions)
@@ -220,14 +220,16 @@ async def the_hello_carries_the_program_name_in_64_bytes(ctx: Context) -> None:
 
 @scenario("client-library")
 async def an_old_node_is_refused_with_the_next_step(ctx: Context) -> None:
-    for flags in (b"", b"+x", b"+x+w+r+i", b"+x+w+r+i+m"):
-        server = await ctx.server(banner=b"TICKETING/1%s 0123456789abcdef\n" % flags)
+    def banner_of_1_10(session: Session) -> bytes:
+        return session.usual_banner().replace(b"+f+c", b"+f", 1)
+
+    for banner in (banner_of_1_10, b"TICKETING/1 0123456789abcdef\n"):
+        server = await ctx.server(banner=banner)
         broker = await ctx.broker(server)
         for call in (broker.begin("wait_ready", timeout_ms=15_000), broker.lock("key")):
             error = await call.failure()
-            assert (error.kind, "upgrade the cluster to 1.10" in error.message) == ("unsupported", True), (
-                error
-            )
+            assert error.kind == "unsupported", error
+            assert "upgrade the cluster to 2.0 or later" in error.message, error
         assert not any(session.received for session in server.sessions)
 
 

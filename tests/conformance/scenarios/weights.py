@@ -130,17 +130,16 @@ async def a_weight_of_0_or_above_the_limit_is_refused_before_sending(ctx: Contex
 
 @scenario("client-library")
 async def an_unsupported_weight_names_the_command_that_finishes_the_upgrade(ctx: Context) -> None:
-    for has_weights in (True, False):
-        server, broker = await leader_and_broker(ctx, has_weights=has_weights)
-        lock = broker.lock("gpu", limit=8, weight=3)
-        request = await server.next("W")
-        assert request.frame.options == ("c3",)  # Without it, an old node would grant one permit for three.
-        request.answer("U")
-        error = await lock.failure()
-        assert error.kind == "unsupported", error
-        assert "weights need a finished upgrade to 2.0: upgrade every node, then run" in error.message, error
-        assert "ticketing finish-upgrade" in error.message, error
-        assert len(server.log) == 1
+    server, broker = await leader_and_broker(ctx)
+    lock = broker.lock("gpu", limit=8, weight=3)
+    request = await server.next("W")
+    assert request.frame.options == ("c3",)
+    request.answer("U")
+    error = await lock.failure()
+    assert error.kind == "unsupported", error
+    assert "weights need a finished upgrade to 2.0: upgrade every node, then run" in error.message, error
+    assert "ticketing finish-upgrade" in error.message, error
+    assert len(server.log) == 1
 
 
 @scenario("inspection")
@@ -155,20 +154,6 @@ async def an_inspection_and_a_watch_report_weights(ctx: Context) -> None:
         state = await call.answer()
         assert [(each["slot"], each["weight"]) for each in state["holders"]] == [(1, 3), (0, 1)]
         assert state["in_use"] == 4
-
-
-@scenario("inspection")
-async def a_node_without_weights_is_not_asked_for_them(ctx: Context) -> None:
-    server, broker = await leader_and_broker(ctx, scripts_inspections=True, has_weights=False)
-    call = broker.begin("inspect", key="gpu")
-    (await server.next("I")).state(3, wire.holder(5, limit=8, slot=1), wire.holder(6, limit=8, slot=0))
-    assert (await call.answer())["in_use"] == 2
-    adoption = broker.adopt("gpu", 5)
-    request = await server.next("I")
-    assert (request.frame.reads_weights, request.frame.token) == (False, 5)
-    request.state(3, wire.holder(5, limit=8, slot=1))
-    (await server.next("X")).answer("X")
-    assert (await adoption.ticket()).slots == [1]
 
 
 @scenario("inspection")

@@ -29,7 +29,6 @@ type Banner struct {
 	Nonce  string
 
 	Complete   bool // the node supports every frame and option that this library needs
-	Weights    bool // the node understands WeightsBit
 	Leaderless bool // the node has known no serving leader for 2 s
 }
 
@@ -59,8 +58,8 @@ func ParseBanner(line string) (Banner, error) {
 		}
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
-	b.Complete = has["x"] && has["w"] && has["r"] && has["i"] && has["m"] && has["f"]
-	b.Weights, b.Leaderless = has["c"], has["o"]
+	b.Complete = has["x"] && has["w"] && has["r"] && has["i"] && has["m"] && has["f"] && has["c"]
+	b.Leaderless = has["o"]
 	return b, nil
 }
 

@@ -217,10 +217,8 @@ impl Core {
         let session = self.pool.sessions.get_mut(&leader)?;
         let inspection = Arc::default();
         if session.inspections.add(id, key.clone(), &inspection) {
-            let has_weights = session.banner.as_ref().is_some_and(|banner| banner.weights);
-            let token = if has_weights { token | READS_WEIGHTS } else { token };
             let mut frame = Vec::new();
-            frames::encode_inspect(&mut frame, id, version, token, key.as_bytes());
+            frames::encode_inspect(&mut frame, id, version, token | READS_WEIGHTS, key.as_bytes());
             self.step(now, |_, env| env.pool.enqueue(leader, Item::Inspect(frame)));
         }
         Some(inspection)

@@ -13,7 +13,7 @@ use super::frames::{ERROR_REASONS, NEWLINE};
 /// A shorter nonce could repeat, which would allow a replay.
 const NONCE_CHARS_MIN: usize = 16;
 /// The features that this library needs. `design/wire-protocol.md` describes them.
-const FEATURES: [&str; 6] = ["x", "w", "r", "i", "m", "f"];
+const FEATURES: [&str; 7] = ["x", "w", "r", "i", "m", "f", "c"];
 
 /// The server's opening line, `TICKETING/1+x+w+r+i+m+f+c+d=<domain>+n=<address> <nonce>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,8 +22,6 @@ pub(crate) struct Banner {
     pub(crate) nonce: String,
     /// The server announces all `FEATURES`.
     pub(crate) supported: bool,
-    /// `+c`: the node understands `READS_WEIGHTS`.
-    pub(crate) weights: bool,
     /// `+o`: the node has known no serving leader for 2 s.
     pub(crate) in_outage: bool,
     /// `+s`
@@ -76,7 +74,6 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
     let mut banner = Banner {
         nonce: nonce_text.to_owned(),
         supported: false,
-        weights: false,
         in_outage: false,
         standalone: false,
         domain: None,
@@ -91,7 +88,6 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         }
         match name {
             _ if FEATURES.contains(&name) => {}
-            "c" => banner.weights = true,
             "o" => banner.in_outage = true,
             "s" => banner.standalone = true,
             "d" => {

@@ -196,7 +196,7 @@ async fn serve(
     mut reading: watch::Receiver<bool>,
     address: String,
 ) -> std::io::Result<()> {
-    let banner = format!("TICKETING/1+x+w+r+i+m+f+d={DOMAIN}+n={address} 0123456789abcdef0123456789abcdef\n");
+    let banner = format!("TICKETING/1+x+w+r+i+m+f+c+d={DOMAIN}+n={address} 0123456789abcdef0123456789abcdef\n");
     stream.write_all(banner.as_bytes()).await?;
     let mut response = [0; 44];
     stream.read_exact(&mut response).await?;
@@ -258,7 +258,7 @@ fn answer(data: &[u8], state: &mut State, session: u64, answers: &mpsc::Unbounde
         taken += header + text + 1;
         let number = |at: usize| u64::from_be_bytes(frame[at..at + 8].try_into().expect("eight bytes"));
         match opcode {
-            // This server has neither key sets nor weights.
+            // This server refuses key sets and weights as unsupported.
             frames::W if key.contains(' ') || frame[header..header + text].windows(2).any(|two| two == b" c") => {
                 let first = key.split(' ').next().unwrap_or_default();
                 send(answers, frames::UNSUPPORTED, &[number(5)], first);

@@ -10,7 +10,7 @@ export const EXCLUSIVE = 0;
 export const SHARED = 65_535;
 /** The version that makes the leader answer an inspection at once. */
 export const AT_ONCE = (1n << 64n) - 1n;
-/** Added to the token of an inspection, this asks for weights. Only a node with `+c` understands it. */
+/** Added to the token of an inspection, this asks for weights. */
 export const READS_WEIGHTS = 1n << 63n;
 const HELLO_BYTES_MAX = 64;
 

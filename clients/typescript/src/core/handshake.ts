@@ -6,12 +6,12 @@ import { TOKEN_LIMIT } from "./frames.js";
 
 export const LINE_BYTES_MAX = 256;
 const NONCE_LENGTH_MIN = 16;
+/** The features that this library needs. `design/wire-protocol.md` describes them. */
+const FEATURES = ["x", "w", "r", "i", "m", "f", "c"];
 
 export interface Banner {
   /** Whether the server has every feature that this library needs. */
   readonly supported: boolean;
-  /** Whether an inspection may ask for weights. */
-  readonly weights: boolean;
   /** Whether the node has known no serving leader for 2 s. */
   readonly leaderless: boolean;
   /** Absent until the node is a member. */
@@ -42,8 +42,7 @@ export function parseBanner(line: string): Banner {
     domain = { text, firstToken: BigInt(digits), standalone: fields.includes("s") };
   }
   return {
-    supported: node !== undefined && ["x", "w", "r", "i", "m", "f"].every((flag) => fields.includes(flag)),
-    weights: fields.includes("c"),
+    supported: node !== undefined && FEATURES.every((flag) => fields.includes(flag)),
     leaderless: fields.includes("o"),
     domain,
     node: node ?? "",

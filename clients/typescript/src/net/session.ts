@@ -75,7 +75,6 @@ export class Session {
   /** The reason that the node gave for closing the session: `moved`, or that of its `E` frame. */
   farewell: string | undefined;
   readonly #socket: Socket;
-  readonly #knowsWeights: boolean;
   readonly #decoder = new Decoder();
   readonly #table: RequestTable<AcquireCaller, RepeatableCaller>;
   readonly #watchdog = new Alarm((time) => this.#checkSilence(time));
@@ -103,7 +102,6 @@ export class Session {
     this.domain = banner.domain;
     this.leaderless = banner.leaderless;
     this.#socket = socket;
-    this.#knowsWeights = banner.weights;
     this.#freezesSurvived = freezesBefore;
     this.#handshakeFroze = freezesBefore !== this.#freezesAtOpening;
     this.#table = new RequestTable(roundTripMs);
@@ -208,10 +206,7 @@ export class Session {
   }
 
   sendRepeatable(request: Repeatable, caller: RepeatableCaller, time: number): Stamp {
-    const sent =
-      request.op === "inspect" && this.#knowsWeights
-        ? { ...request, token: request.token | READS_WEIGHTS }
-        : request;
+    const sent = request.op === "inspect" ? { ...request, token: request.token | READS_WEIGHTS } : request;
     const stamp = this.#write(encodeRepeatable(sent), time);
     this.#table.addRepeatable(request, caller, stamp);
     return stamp;

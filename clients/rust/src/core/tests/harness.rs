@@ -89,7 +89,7 @@ pub(super) fn domain(first_token: u64, id: u64) -> String {
 
 /// A banner in which the node calls itself `node`.
 pub(super) fn banner(domain: &str, node: &str) -> String {
-    format!("TICKETING/1+x+w+r+i+m+f+d={domain}+n={node} {NONCE}\n")
+    format!("TICKETING/1+x+w+r+i+m+f+c+d={domain}+n={node} {NONCE}\n")
 }
 
 pub(super) struct Harness {

@@ -81,7 +81,7 @@ fn nodes_are_used_round_robin_while_the_leader_is_unknown() {
 #[test]
 fn a_node_without_a_domain_is_unused_and_redialled_once_it_joins() {
     let mut harness = Harness::new(&["a:1"]);
-    let session = harness.open(0, "TICKETING/1+x+w+r+i+m+f+n=a:1 0123456789abcdef0123456789abcdef\n", "\n");
+    let session = harness.open(0, "TICKETING/1+x+w+r+i+m+f+c+n=a:1 0123456789abcdef0123456789abcdef\n", "\n");
     harness.acquire("k", 5);
     assert!(harness.written(session).is_empty());
     assert!(!harness.core.pool.is_ready());
@@ -301,7 +301,7 @@ fn backoff_doubles_to_a_cap_and_resets_after_a_stable_session() {
 
 #[test]
 fn a_node_that_lacks_any_feature_gets_no_response_and_fails_the_calls() {
-    for feature in ["+x", "+w", "+r", "+i", "+m", "+f"] {
+    for feature in ["+x", "+w", "+r", "+i", "+m", "+f", "+c"] {
         let mut harness = Harness::new(&["a:1"]);
         let (request, mut out) = (harness.acquire("k", 60), Vec::new());
         for number in [0, 1] {
@@ -311,7 +311,7 @@ fn a_node_that_lacks_any_feature_gets_no_response_and_fails_the_calls() {
             harness.core.disconnected(harness.core.pool.connections[number].id, None, harness.now);
         }
         let Some(Outcome::Refused(reason)) = harness.outcome(request) else { panic!("{feature} is not needed") };
-        assert!(out.is_empty() && reason.kind == CloseKind::TooOld && reason.detail.contains("1.10"), "{feature}");
+        assert!(out.is_empty() && reason.kind == CloseKind::TooOld && reason.detail.contains("2.0"), "{feature}");
     }
 }
 

@@ -8,17 +8,11 @@ import org.jspecify.annotations.Nullable;
  * A server's first line.
  *
  * @param supported whether the server has every feature that this library needs
- * @param weights whether an inspection may ask for weights
  * @param inOutage whether the node has known no serving leader for 2 s
  * @param node the node's own client address
  */
 record Banner(
-    boolean supported,
-    boolean weights,
-    boolean inOutage,
-    @Nullable Domain domain,
-    String node,
-    String nonce) {
+    boolean supported, boolean inOutage, @Nullable Domain domain, String node, String nonce) {
   /** One lifetime of a cluster, from its bootstrap to its loss of quorum. */
   record Domain(String name, long firstToken, boolean standalone) {
     boolean supersedes(Domain other) {
@@ -56,8 +50,7 @@ record Banner(
       }
     }
     return new Banner(
-        !node.isEmpty() && fields.containsAll(List.of("x", "w", "r", "i", "m", "f")),
-        fields.contains("c"),
+        !node.isEmpty() && fields.containsAll(List.of("x", "w", "r", "i", "m", "f", "c")),
         fields.contains("o"),
         domain,
         node,

@@ -199,7 +199,7 @@ final class Dial {
           Kind.UNSUPPORTED,
           "cannot use "
               + address
-              + ": the node is too old for this library; upgrade the cluster to 1.10 or later");
+              + ": the node is too old for this library; upgrade the cluster to 2.0 or later");
     }
     if (banner.domain() != null
         && !target.allowFutureDomain()

@@ -76,8 +76,7 @@ class Inspection extends Request {
   final void send(Session target) {
     engine.unsent.remove(this);
     await(target, engine.newId());
-    long asked = target.knowsWeights ? token | Wire.READS_WEIGHTS : token;
-    engine.shell.write(target, Wire.inspect(id, version, asked, key));
+    engine.shell.write(target, Wire.inspect(id, version, token | Wire.READS_WEIGHTS, key));
   }
 
   private void await(Session target, long request) {

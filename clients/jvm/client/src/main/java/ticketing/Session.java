@@ -26,7 +26,6 @@ final class Session {
   /** Whether the node had only just lost its leader, if it named none when the session opened. */
   final boolean recentlyLed;
 
-  final boolean knowsWeights;
   final long openedAt;
   final Window window;
   final Map<Long, Acquire> acquires = new LinkedHashMap<>();
@@ -74,7 +73,6 @@ final class Session {
     node = banner.node();
     domain = banner.domain();
     recentlyLed = domain != null && !banner.inOutage();
-    knowsWeights = banner.weights();
     window = new Window(roundTrip);
     openedAt = now;
     heardAt = now;

@@ -17,7 +17,7 @@ final class Wire {
   static final long TOKEN_LIMIT = 1L << 62;
   static final long AT_ONCE = -1;
 
-  /** Added to the token of an inspection, this asks for weights. It needs a node with +c. */
+  /** Added to the token of an inspection, this asks for weights. */
   static final long READS_WEIGHTS = 1L << 63;
 
   private static final Pattern ADDRESS =

@@ -30,7 +30,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, true, false, new Banner.Domain("1.a", 1, false), "a:1", "");
+      new Banner(true, false, new Banner.Domain("1.a", 1, false), "a:1", "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -322,7 +322,7 @@ class EngineTest {
   @Test
   void theSearchBehindABalancerBacksOffUntilTheNextElection() {
     World world = new World(1);
-    Banner follower = new Banner(true, true, false, BANNER.domain(), "b:1", "");
+    Banner follower = new Banner(true, false, BANNER.domain(), "b:1", "");
     IntUnaryOperator dialsWithin =
         ms -> {
           int dials = 0;
@@ -440,7 +440,7 @@ class EngineTest {
     world.engine.settle();
     Session early =
         new Session(
-            world.dials.remove(0), new Banner(true, true, false, null, "a:1", ""), 0, Time.SECOND);
+            world.dials.remove(0), new Banner(true, false, null, "a:1", ""), 0, Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);

@@ -38,7 +38,7 @@ class FutureDomainTest {
   private static void greet(ServerSocket server, String address) {
     long firstToken = Instant.now().plus(Duration.ofDays(365)).getEpochSecond() << 20;
     String lines =
-        "TICKETING/1+x+w+r+i+m+f+d=%d.%s+n=%s %s\nL%s\n"
+        "TICKETING/1+x+w+r+i+m+f+c+d=%d.%s+n=%s %s\nL%s\n"
             .formatted(firstToken, "a".repeat(16), address, "n".repeat(22), address);
     List<Socket> accepted = new ArrayList<>();
     try {

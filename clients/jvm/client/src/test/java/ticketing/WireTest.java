@@ -265,7 +265,6 @@ class WireTest {
           new Banner(
               false,
               false,
-              false,
               domain,
               fields.getString("node_address", ""),
               fields.getString("nonce")),
