@@ -299,7 +299,8 @@ public final class Driver {
     Throwable error = thrown instanceof CompletionException wrapper ? wrapper.getCause() : thrown;
     String kind =
         switch (error) {
-          case TicketException known when known.getCause() instanceof Candidate.WorkFailure -> "work";
+          case TicketException known when known.getCause() instanceof Candidate.WorkFailure ->
+              "work";
           case TicketException known -> known.kind().name().toLowerCase(Locale.ROOT);
           case CancellationException _, InterruptedException _ -> "dropped";
           case Candidate.WorkFailure _ -> "work";
