@@ -414,7 +414,7 @@ def cluster_versions(namespace):
 
 
 def upgraded_release(namespace):
-    """Store the directory as the chart of 1.10 does."""
+    """Store the directory of a release whose upgrade is not finished."""
     cluster = namespace.start_pod()
     assert cluster_versions(namespace) == {2}
     as_if_upgraded(cluster.root)
@@ -422,7 +422,7 @@ def upgraded_release(namespace):
 
 
 @pytest.mark.parametrize("values", [{"settings": {"limits": {"keys": 5000}}}, {"nodes": 1}])
-def test_an_upgraded_release_keeps_files_that_1_10_can_read(namespace, values):
+def test_an_upgraded_release_keeps_its_cluster_version(namespace, values):
     upgraded_release(namespace)
     namespace.start_pod(**values)
     assert cluster_versions(namespace) == {None}
@@ -556,9 +556,9 @@ def test_a_cluster_that_never_formed_takes_another_size_and_keeps_its_credential
 def test_a_pod_beside_nodes_that_are_too_old_changes_nothing(namespace):
     namespace.status = SERVING
     namespace.start_pod()
-    namespace.status = SERVING | {"version": "1.9.0"}
+    namespace.status = SERVING | {"version": "1.10.0"}
     namespace.writes.clear()
-    with pytest.raises(AdminError, match=r"node-3 runs 1\.9\.0") as refusal:
+    with pytest.raises(AdminError, match=r"node-3 runs 1\.10\.0") as refusal:
         namespace.start_pod({"log": {"level": "debug"}})
     assert "roll the Helm release back" in refusal.value.hint
     assert (namespace.pod.run_once(), namespace.writes) == (False, [])

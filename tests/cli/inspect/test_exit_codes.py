@@ -80,7 +80,7 @@ def _(s):
 @scenario("clients", 1)
 @scenario("locks history", 1)
 def _(s):
-    return []  # Older nodes lack the route.
+    return []  # The nodes answer with an error.
 
 
 def _held(s, reply: Reply):

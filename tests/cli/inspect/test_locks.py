@@ -288,7 +288,7 @@ def test_nfc_and_nfd_keys_look_different(fake_admin, run_cli):
 def test_a_permit_is_revoked_if_it_is_listed_or_may_be_on_a_later_page(
     fake_admin, run_cli, token, in_use, sent
 ):
-    permits = [lock("k", 7 + slot, slot=slot, limit=10_000, in_use=in_use) for slot in (0, 1)]
+    permits = [lock("k", 7 + slot, slot=slot, limit=10_000, in_use=in_use, holders=in_use) for slot in (0, 1)]
     fake_admin.on("GET", "/v1/locks/k", detail(lock=permits[0], permits=permits))
     fake_admin.on("POST", "/v1/locks/k/revoke", {"revoked": True})
     assert run_cli("locks", "revoke", "k", str(token), "--reason", "r", "--yes")[0] == (0 if sent else 10)

@@ -188,7 +188,7 @@ def test_node_errors_become_findings() -> None:
         "reload_fault": "node.toml:3: is wrong",
         "client_connections_max": 800,
     }
-    second = node_status(2, process=process, links={"missing": ["node-3"]}, version="1.10.0")
+    second = node_status(2, process=process, links={"missing": ["node-3"]}, version="2.0.0rc1")
     assert bad(checks.statuses(replies(node_status(1), second, node_status(3)))) == [
         ("certificates", "node-2", "fault"),
         ("config", "node-2", "fault"),

@@ -1,4 +1,4 @@
-"""`finish-upgrade` over SSH, with the real node logic. tests/processes/procedures has the cases with 1.10."""
+"""`finish-upgrade` over SSH, with the real node logic. tests/processes/procedures has the cases with older releases."""
 
 import shutil
 
@@ -49,9 +49,9 @@ def doctor_says(site):
 def test_the_command_asks_once_and_needs_no_restart(site):
     before, processes = files(site), [host.node for host in site.running()]
     (notice,) = doctor_says(site)
-    assert notice.endswith("when you no longer need a rollback to 1.10, run `ticketing finish-upgrade`")
+    assert notice.endswith("allow them with `ticketing finish-upgrade`")
     code, said = site.told("finish-upgrade")
-    assert (code, "ends the chance of a rollback" in said, files(site)) == (2, True, before)
+    assert (code, "cannot be undone" in said, files(site)) == (2, True, before)
     assert site.told(FINISH)[0] == 0
     assert (versions(site), doctor_says(site)) == (FINISHED, [])
     assert ([host.node for host in site.running()], site.holds(b"held")) == (processes, True)
@@ -70,7 +70,7 @@ def test_files_only_names_the_unchecked_node_and_delivers_nothing(site):
     code, said = site.told("finish-upgrade --files-only")
     assert (code, "cannot reach node-3" in said) == (2, True)
     code, said = site.told(FINISH, "--files-only")
-    assert (code, "cannot reach node-3" in said, "ends the chance of a rollback" in said) == (0, True, True)
+    assert (code, "cannot reach node-3" in said, "runs 2.0 or later" in said) == (0, True, True)
     assert versions(site) == [(1, 1)] * 2
     assert {load_node(file).settings.node.cluster_version for file in site.root.glob("*/node.toml")} == {2}
 
