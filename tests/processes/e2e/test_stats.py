@@ -1,4 +1,7 @@
-"""`locks stats` agrees with the clients' own records, through a crash and a rollback. Run with -s for the figures."""
+"""`locks stats` agrees with the clients' own records, through a crash and in stored files.
+
+Run with -s for the figures.
+"""
 
 import asyncio
 import contextlib
@@ -11,7 +14,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cluster import PROJECT, as_if_upgraded, run_ticketing, until_queued
+from tests.support.cluster import PROJECT, as_if_upgraded, checkout, run_ticketing, until_queued
 from tests.support.releases import RELEASES, restart
 from ticketing import TicketBroker, TicketError
 from ticketing.server.history.blocks import SPAN_TOKENS
@@ -84,8 +87,11 @@ async def test_estimate_for_more_permits_matches_a_real_run(cluster):
 
 
 @pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])
-async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previous):
-    cluster = make_cluster(1)
+async def test_a_history_that_1_10_has_extended_opens_with_every_grant_and_wait(
+    make_cluster, previous, open_session
+):
+    """Such files come from a rollback of 2.0. The libraries refuse 1.10, so the test speaks the wire protocol."""
+    cluster = make_cluster(1, program=checkout(RELEASES["2.0.0"]))
     as_if_upgraded(cluster.folder)
     cluster.start()
     node = await cluster.leader()
@@ -119,18 +125,21 @@ async def test_a_rollback_to_1_10_loses_no_grant_and_no_wait(make_cluster, previ
         tickets = [await broker.acquire(f"plain/{number}", 30, 250, 0) for number in range(600)]
         before = await locks(cluster, export)
         assert [row["limit"] for row in before if row["waited_ms"] is not None] == [1, 1] + [None] * 600
+        for ticket in tickets:
+            ticket.detach()
 
-        await restart(node, previous)
-        await cluster.leader()
-        for some in batched(tickets, 100, strict=True):
-            assert all([await ticket.release() for ticket in some])
-            await node.admin_request("GET", "/v1/history?limit=1")
-    await queue()
+    await restart(node, previous)
+    session = await open_session(await cluster.leader())
+    for some in batched(enumerate(tickets), 100, strict=True):
+        for number, ticket in some:
+            assert (await session.release(ticket.token, b"plain/%d" % number)).what == "R"
+        await node.admin_request("GET", "/v1/history?limit=1")
+    for _ in range(2):
+        permit = await session.acquire_group([b"pool"], 30, 30, limit=1)
+        assert (await session.release(permit.token, b"pool")).what == "R"
     old = await locks(cluster, export, program=previous)
     assert old[:2] == [{name: row[name] for name in old[0]} for row in before[:2]]
     assert [row["outcome"] for row in old] == ["released"] * 604
-    (row,) = await locks(cluster, "stats pool -o jsonl")
-    assert (row["grants"], row["unknown_waits"], row["gave_up"]) == (4, 4, None)
     node.terminate()
     assert await node.ended(30) == 0
     assert "history damaged" not in node.log.read_text()

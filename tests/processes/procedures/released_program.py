@@ -1,10 +1,11 @@
-"""A program that takes each kind of grant with a released Python library."""
+"""The grants that must survive an upgrade. A released Python library takes most of them."""
 
 import asyncio
 import json
 import sys
 
 from tests.support.packages import run
+from ticketing import TicketBroker
 
 PROGRAM = """
 import json, sys, ticketing
@@ -34,4 +35,13 @@ async def take_each_kind(cluster, program, release=()):
 async def held_locks(cluster):
     fields = ("key", "keys", "token", "name", "note", "limit", "slot", "shared", "lease_s", "granted_at_ms")
     listed = await (await cluster.wait_healthy(60)).admin_request("GET", "/v1/locks")
-    return [{field: lock.get(field) for field in fields} for lock in listed["locks"]]
+    # `slot_ranges` shows a weight. Releases without weights omit it, and later ones send null for a single permit.
+    return [{field: lock.get(field) for field in (*fields, "slot_ranges")} for lock in listed["locks"]]
+
+
+async def take_weighted(cluster, weight):
+    """Take several permits of one semaphore, and return their slots. The grant stays held."""
+    async with TicketBroker.from_config(cluster.folder) as broker:
+        ticket = await broker.semaphore("gpu", 8, weight=weight, lease=250, wait=60).acquire()
+        ticket.detach()
+        return ticket.slots

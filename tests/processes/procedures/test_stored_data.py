@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from tests.processes.procedures.released_program import held_locks, take_each_kind
+from tests.processes.procedures.released_program import held_locks, take_each_kind, take_weighted
 from tests.support.cluster import PROJECT, run_ticketing, wait_status
 from tests.support.releases import RELEASES
 from tests.support.sampling import sample
@@ -79,7 +79,7 @@ async def leader_of(node):
     return (await wait_status(node))["leader"]
 
 
-@pytest.mark.parametrize("version", sample(RELEASES, ["0.1.0", "1.1.0", "1.9.0"]))
+@pytest.mark.parametrize("version", sample(RELEASES, ["0.1.0", "1.1.0", "1.9.0", "1.10.0", "2.0.0"]))
 async def test_a_stopped_cluster_starts_as_this_version(make_cluster, open_session, previous, version):
     has_names, saves, has_history = (
         since(first, version) for first in ("0.1.0-second-build", "1.1.0", "1.2.0")
@@ -98,6 +98,8 @@ async def test_a_stopped_cluster_starts_as_this_version(make_cluster, open_sessi
     assert held.token > max(sold)
     if saves:
         await take_each_kind(cluster, previous)
+        if since("2.0.0", version):
+            await take_weighted(cluster, 3)
         before, domain = await held_locks(cluster), (await wait_status(cluster.nodes[0]))["domain"]
     if has_history:
         await lists_every_sale(cluster, sold)

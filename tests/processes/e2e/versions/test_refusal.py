@@ -1,4 +1,4 @@
-"""A node or command before 1.10 gets one refusal, and the cluster loses nothing by it."""
+"""A node or command before 2.0 gets one refusal, and the cluster loses nothing by it."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from ticketing.operate.kubernetes.pre_stop import may_stop
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-REFUSAL = "and this version works only with nodes of 1.10 or later"
+REFUSAL = "and this version works only with nodes of 2.0 or later"
 CHANGES = (
     "node restart --rolling --supervised --force",
     "node replace --node 2 --yes --host 127.0.0.2",
@@ -22,29 +22,44 @@ CHANGES = (
     "form --yes",
     "locks list",
 )
+READS = (
+    "locks list --holder job",
+    "locks show seat",
+    "locks stats",
+    "locks history --kind timed_out",
+    "locks history --export jsonl",
+)
 
 
 async def command(cluster, line, program=PROJECT):
     return await asyncio.to_thread(run_ticketing, *line.split(), folder=cluster.folder, program=program)
 
 
-@pytest.mark.parametrize("commit", [RELEASES["0.2.0"]])
-async def test_commands_refuse_old_nodes_and_change_nothing_but_can_stop_them(make_cluster, previous):
+@pytest.mark.parametrize(("version", "commit"), [(each, RELEASES[each]) for each in ("0.2.0", "1.10.0")])
+async def test_commands_refuse_old_nodes_and_change_nothing_but_can_stop_them(
+    make_cluster, previous, version
+):
     cluster = make_cluster(program=previous)
     cluster.start()
     await cluster.wait_healthy()
     files = {file: file.read_bytes() for file in cluster.folder.rglob("*.toml")}
     for line in CHANGES:
         done = await command(cluster, line)
-        assert (done.status, f"runs 0.2.0, {REFUSAL}" in done.error) == (1, True), (line, done)
+        assert (done.status, f"runs {version}, {REFUSAL}" in done.error) == (1, True), (line, done)
         # A query stops waiting once the leader and a majority have answered.
-        assert done.error.count("runs 0.2.0") >= (2 if line == "locks list" else 3), (line, done)
+        assert done.error.count(f"runs {version}") >= (2 if line == "locks list" else 3), (line, done)
+    for line in READS:
+        done = await command(cluster, line)
+        assert (done.status, done.out, f"runs {version}, {REFUSAL}" in done.error) == (1, "", True), done
+    for line in ("finish-upgrade --yes", "finish-upgrade --yes --files-only", "top --once"):
+        done = await command(cluster, line)
+        assert (done.status, f"runs {version}, {REFUSAL}" in done.error) == (9, True), (line, done)
     assert {file: file.read_bytes() for file in cluster.folder.rglob("*.toml")} == files
     assert (await command(cluster, "node stop --all --yes")).status == 0
     assert [await node.ended() for node in cluster.nodes] == [0, 0, 0]
 
 
-@pytest.mark.parametrize("commit", [RELEASES["1.9.0"]])
+@pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])
 async def test_a_refused_rollout_stops_at_one_node_and_rolls_back(make_cluster, previous, open_session):
     cluster = make_cluster(program=previous)
     cluster.start()
@@ -53,12 +68,12 @@ async def test_a_refused_rollout_stops_at_one_node_and_rolls_back(make_cluster, 
     new, _ = cluster.others(leader)
     await restart(new, PROJECT)
     for node in (new, leader):
-        await node.logged("upgrade every node to 1.10 first")
+        await node.logged("upgrade every node to 2.0 first")
 
     status = await command(cluster, "status --check")
     assert (status.status, REFUSAL in status.error, "firewall" in status.error) == (9, True, False), status
     status = await command(cluster, "status", previous)
-    assert "works only with commands of 1.10 or later" in status.out + status.error, status
+    assert "works only with commands of 2.0 or later" in status.out + status.error, status
 
     # Kubernetes goes no further than a pod that is not ready, and replaces it only after its hook has ended.
     assert (await request(new.admin, "GET", "/readyz?voter=true"))[0] == 503
