@@ -35,11 +35,13 @@ def systemd_cluster(installation, tmp_path_factory):
     """Return a context manager that follows set-up.md, and yields the operator of the healthy cluster."""
 
     @contextlib.contextmanager
-    def set_up(commit=None, init="ticketing init"):
+    def set_up(commit=None, init="ticketing init", *, finished=True):
         folder, names = tmp_path_factory.mktemp("machines"), [OPERATOR, *HOSTS.values()]
         with running_machines(folder, names, installation(commit)) as machines:
             operator = Operator(machines)
             operator.follow("set-up", "Create the configuration", {"ticketing init": init})
+            if not finished:
+                operator.remove_cluster_version()
             operator.prepare("a.example", "b.example", "c.example")
             operator.follow("set-up", "Start the cluster")
             yield operator

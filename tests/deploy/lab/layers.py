@@ -255,7 +255,7 @@ def copy_source(target, commit=None):
 def installed(root, commands, commit=None):
     """Run the installation commands in a checkout, once for all machines. Return all layers, the top one first.
 
-    A commit is installed with the Python of its own image, so that an upgrade must change the interpreter.
+    A commit is installed with the Python of its own image, and with its own pins.
     """
     lower = [wheels(), host_python(), debian()]
     if commit:

@@ -99,6 +99,10 @@ class Operator:
         self.run(f"release probe {token}")
         return int(token)
 
+    def remove_cluster_version(self):
+        """Make a directory from `init` look like that of a cluster whose upgrade is not finished."""
+        self.shell("sed -i '/^cluster_version = /d' ticketing-cluster/node-*/node.toml")
+
     @contextlib.contextmanager
     def finishing_the_upgrade(self):
         """The cluster must refuse a weight before the block, and grant one after it."""

@@ -6,9 +6,11 @@ from tests.deploy.lab.compose import PURE_PYTHON, compose_host
 from tests.support.releases import LAST_RELEASE, LAST_VERSION
 from ticketing import __version__
 
-START_THE_RELEASE = """
+PREPARE_THE_RELEASE = """
 docker build --build-arg COMPILE=0 -t ticketing:local -t ticketing:released released
 ticketing init --host node-1 --host node-2 --host node-3
+"""
+START_THE_RELEASE = """
 ticketing deploy compose
 cd ticketing-cluster/deploy/compose
 docker compose --profile nodes up -d
@@ -25,6 +27,8 @@ def test_upgrade_and_rollback_lose_no_lock(installation, tmp_path_factory, compi
     ) as operator:
         operator.within_s = 3600
         operator.machine.check("cp -r /srv/checkout released", user=operator.user)
+        operator.shell(PREPARE_THE_RELEASE)
+        operator.remove_cluster_version()
         operator.shell(START_THE_RELEASE)
         operator.shell("cd ticketing-cluster/deploy/compose")
         before = operator.healthy()
@@ -35,6 +39,9 @@ def test_upgrade_and_rollback_lose_no_lock(installation, tmp_path_factory, compi
             for tag, version in (("released", LAST_VERSION), ("new", __version__)):
                 operator.shell(f"docker tag ticketing:{tag} ticketing:local; ./rollout.sh")
                 assert operator.versions() == {version}
+                # Both images can have the same version number.
+                image = operator.shell(f"docker image inspect --format '{{{{.Id}}}}' ticketing:{tag}").strip()
+                assert {found for _, found in operator.containers().values()} == {image}
             with operator.finishing_the_upgrade():
                 operator.shell("docker compose run --rm cli finish-upgrade --yes")
         assert operator.healthy()["domain"] == before["domain"]

@@ -1,7 +1,5 @@
 """The procedures of the operations manual, each on a new cluster under systemd."""
 
-import re
-
 import pytest
 
 from tests.deploy.lab import layers
@@ -14,10 +12,15 @@ from tests.deploy.lab.operator import (
     UNREACHABLE,
 )
 from tests.support.releases import LAST_RELEASE, LAST_VERSION
-from tests.support.runbook import commands, section
+from tests.support.runbook import commands
 from ticketing import __version__
 
 GENERATED_UNIT = "/root/ticketing-cluster/deploy/systemd/ticketing@.service"
+INSTALLED_FROM_THE_CHECKOUT = """
+cd checkout
+for file in $(find ticketing -name '*.py'); do cmp $file /opt/ticketing/lib/python3*/site-packages/$file || exit; done
+"""
+"""The working tree can have the version number of the last release, so only the files tell the two apart."""
 ROTATIONS = ("Client token", "Admin token", "Peer secret", "Node certificates", "Certificate authority")
 
 
@@ -34,32 +37,22 @@ def assert_retired(host, name):
     assert host.unit(f"ticketing@{name}", "ExecMainStatus") == str(REMOVED)
 
 
-def restart_into(operator, commit=None, change=None):
+def restart_into(operator, commit=None):
     """Follow the upgrade's commands with a checkout of the working tree, or of a commit."""
     for machine in operator.machines.values():
         if machine.is_on:
             machine.check("rm -rf checkout")
             layers.copy_source(machine.path("/root/checkout"), commit)
-    operator.follow("restart-and-upgrade", "Upgrade", change)
+    operator.follow("restart-and-upgrade", "Upgrade")
+    for host in HOSTS.values():
+        operator.machines[host].check(INSTALLED_FROM_THE_CHECKOUT)
 
 
-def with_new_python():
-    """Return the change that runs the command of the upgrade notes before each `pip install`."""
-    (move,) = re.findall(r"(?m)^    (.*)", section("UPGRADING.md", "Move a host to Python 3.15"))
-    here, there = (f"/opt/ticketing/bin/pip install {home}/checkout" for home in "~.")
-    return {here: f"{move} && {here}", there: f"'{move} && {there}'"}
-
-
-def test_upgrade_to_a_new_python_and_rollback_lose_no_lock(systemd_cluster):
-    with systemd_cluster(LAST_RELEASE) as operator, operator.client():
+def test_upgrade_and_rollback_lose_no_lock(systemd_cluster):
+    with systemd_cluster(LAST_RELEASE, finished=False) as operator, operator.client():
         operator.within_s = 900  # One command installs every dependency on three hosts.
         before = operator.healthy()
-        layers.copy_source(operator.machine.path("/root/checkout"))
-        assert (
-            "requires a different Python"
-            in operator.try_shell("/opt/ticketing/bin/pip install ~/checkout").stderr
-        )
-        restart_into(operator, change=with_new_python())
+        restart_into(operator)
         assert operator.versions() == {__version__}
         restart_into(operator, LAST_RELEASE)
         assert operator.versions() == {LAST_VERSION}
@@ -71,7 +64,7 @@ def test_upgrade_to_a_new_python_and_rollback_lose_no_lock(systemd_cluster):
         for old, new in zip(before["nodes"], after["nodes"], strict=True):
             host, unit = operator.machines[HOSTS[new["place"]]], f"ticketing@{new['place']}"
             assert new["node_id"] == old["node_id"]
-            assert new["version"] == __version__ != old["version"]
+            assert (old["version"], new["version"]) == (LAST_VERSION, __version__)
             installed = host.path(host.unit(unit, "FragmentPath"))
             assert installed.read_text() == operator.machine.path(GENERATED_UNIT).read_text()
             assert host.unit(unit, "NeedDaemonReload") == "no"

@@ -20,8 +20,11 @@ def test_cluster_of_the_last_release_moves_to_the_new_manifests_and_follows_the_
     operator.lab.load({"released": []}, LAST_RELEASE)
     layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
     init = commands(REFERENCE, "Install")[0].command
-    for command in (init, "ticketing deploy kubernetes --image registry.example/ticketing:released"):
-        operator.shell(f"PYTHONPATH=~/released {command}")
+    operator.shell(f"PYTHONPATH=~/released {init}")
+    operator.remove_cluster_version()
+    operator.shell(
+        "PYTHONPATH=~/released ticketing deploy kubernetes --image registry.example/ticketing:released"
+    )
     operator.shell(APPLY)
     operator.wait_for_pods()
     domain = operator.healthy()["domain"]
