@@ -377,3 +377,10 @@ def test_doctor_accepts_a_served_chain(tmp_path, monkeypatch, request, easy_rsa)
     access = ACCESS._replace(addrs=(server.address,), token="", tls=str(files.ca))
     found = list(checks.client_ports(access))
     assert [(each.code, each.level) for each in found] == [("ports", "ok"), ("certificates", "ok")]
+
+
+def test_a_node_that_is_too_old_gets_no_advice_to_finish_the_upgrade() -> None:
+    old = node_status(2, version="1.10.0", cluster_version=None, configured_cluster_version=None)
+    found = list(checks.statuses(replies(node_status(1), old, node_status(3))))
+    assert any("node-2 runs 1.10.0" in str(each.problem) for each in found)
+    assert not any("finish-upgrade" in str(each.remedy) for each in found)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.processes.procedures.released_program import take_each_kind
 from tests.support.cluster import PROJECT, run_ticketing, wait_status
 from tests.support.raw_http import request
 from tests.support.releases import RELEASES, restart
@@ -85,3 +86,13 @@ async def test_a_refused_rollout_stops_at_one_node_and_rolls_back(make_cluster, 
     await restart(new, previous)
     session = await open_session(await cluster.wait_healthy())
     assert (await session.release(kept.token, b"kept")).what == "R"
+
+
+@pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])
+async def test_the_library_of_a_refused_release_keeps_working(make_cluster, previous):
+    cluster = make_cluster(1)
+    cluster.start()
+    await cluster.leader()
+    grants = await take_each_kind(cluster, previous)
+    later = await take_each_kind(cluster, previous, release=grants)
+    assert min(token for _, token in later) > max(token for _, token in grants)
