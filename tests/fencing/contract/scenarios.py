@@ -509,7 +509,8 @@ def cluster_dies(shop, make_cluster):
 
 def old_fence(shop, worker, role, token, key=KEY, slot=None):
     database = {"database": shop.driver.database, "address": shop.db.address}
-    worker.tell("fence", keys=[key], token=token, shared=role == "reader", slot=slot, **database)
+    permit = {"slot": slot, "slots": [] if slot is None else [slot]}
+    worker.tell("fence", keys=[key], token=token, shared=role == "reader", **permit, **database)
 
 
 def kinds_of_mark(shop):
