@@ -46,7 +46,7 @@ def pool():
 
 
 def newest(broker):
-    return broker._runtime.direct._newest
+    return broker._runtime.direct._backoff.newest
 
 
 @pytest.mark.parametrize("tls", [False, True])
