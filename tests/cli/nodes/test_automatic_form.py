@@ -8,7 +8,8 @@ import pytest
 
 from tests.support.fake_admin import node_status
 from ticketing.admin.client import Reply
-from ticketing.config.directory.cluster import ClusterDirectory, PendingReplacement
+from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.config.directory.records import PendingReplacement
 from ticketing.operate.local import startup
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.server.state_dir import StateLock
