@@ -81,6 +81,8 @@ def history(gap=None, events=0):
         ]
         s.admin.on("GET", "/v1/history", {"events": ends, "since_ms": 1, "gaps": gaps})
         s.admin.on("GET", "/v1/history/grants", {"grants": [], "since_ms": 1, "gaps": gaps})
+        s.admin.on("GET", "/v1/history/usage", {"uses": [], "since_ms": 1, "gaps": gaps})
+        s.admin.on("GET", "/v1/history/gave-up", {"events": []})
         s.admin.on("GET", "/v1/history/events", {"events": []})
         s.admin.on("GET", "/v1/events", {"events": []})
 
