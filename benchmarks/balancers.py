@@ -3,8 +3,6 @@
 benchmarks/tables/details.md describes the workload. It needs root, nftables, HAProxy and nginx.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

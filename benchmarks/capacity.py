@@ -4,8 +4,6 @@ Both clusters have three nodes with TLS on loopback. They stay running and are m
 `lock()` of the pure Python library. Run `make compiled` first.
 """
 
-from __future__ import annotations
-
 import sys
 
 from benchmarks import load

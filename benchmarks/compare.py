@@ -3,8 +3,6 @@
 All systems stay running and are measured alternately, so that changes in machine speed affect all alike.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics

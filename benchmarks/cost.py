@@ -3,8 +3,6 @@
 Both clusters run at the same time under the same fixed load, so that changes in machine speed affect both alike.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -5,8 +5,6 @@ Each trial uses a new three-node cluster with TLS. As root, the hosts are 1 ms a
 Otherwise the nodes run on loopback.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

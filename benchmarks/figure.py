@@ -1,7 +1,5 @@
 """Single measured values, percentiles and ratios."""
 
-from __future__ import annotations
-
 import math
 import statistics
 import textwrap

@@ -3,8 +3,6 @@
 One client has a keep-alive connection for each worker, and each worker has its own key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

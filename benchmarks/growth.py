@@ -4,8 +4,6 @@ Each sample of each size has its own standalone node. All times are the node's C
 that, through its caches, so the sizes take turns and the check judges the median of several samples.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -3,8 +3,6 @@
 The grants are the manual's typical ones. To fill the file takes minutes, so `--grants` can stop earlier.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

@@ -1,7 +1,5 @@
 """Run the inspecting commands against three nodes at their capacity, and fail if that causes an election."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -3,8 +3,6 @@
 Every run has new client processes, and new keys, because etcd scans a key's deleted entries until it compacts them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import multiprocessing

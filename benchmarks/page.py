@@ -1,7 +1,5 @@
 """Fills the generated blocks of the manual from results.json: `python -m benchmarks.page`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The systems, clients and workloads of the comparison."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

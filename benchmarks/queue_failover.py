@@ -1,7 +1,5 @@
 """Measure how fast a long queue of `broker.lock()` callers on one key returns after the leader crashes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Minimal clients, so that measurements show the server's cost and not the library's."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -5,8 +5,6 @@ It discards all earlier results. Each part runs in its own process, so a failed 
 Name parts to repeat only those.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The results file, which records the machine and every measurement. The tables are derived from it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

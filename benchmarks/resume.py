@@ -5,8 +5,6 @@ SIGTERM until the exit. A start lasts from the launch of the process until the n
 Last, a follower is killed, so that it needs the leader's snapshot before it can vote again.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import time

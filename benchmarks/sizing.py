@@ -4,8 +4,6 @@ Memory is the growth in the leader's resident size, divided by the count. It inc
 large counts. The nodes use TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -4,8 +4,6 @@ Each round runs the floor and every command once, in a shuffled order. A command
 round, so a slow spell of the machine affects both.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Print the CPU time and memory of `ticketing locks stats` and a prefix search on three nodes with a full history."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """A seat-booking service that never sells a seat twice, however many copies of it run. See README.md."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

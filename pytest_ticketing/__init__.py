@@ -1,10 +1,9 @@
 """The pytest plugin. See "Test your code" in clients/python/README.md.
 
 pytest loads it in every project that has ticketing installed. It therefore imports nothing from `ticketing` until a
-test uses a fixture: the import takes time, and the project may have its own package of that name.
+test uses a fixture: the import takes time, and the project may have its own package of that name. A `lazy`
+import would not do, because pytest reads every attribute of a plugin.
 """
-
-from __future__ import annotations
 
 import contextlib
 import sys
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # Annotations quote these names, because older versions of pytest evaluate them.
     from ticketing.client import TicketBroker
     from ticketing.testing import TemporaryNode
 
@@ -30,7 +29,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 @pytest.fixture
-def ticketing_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[TemporaryNode]:
+def ticketing_node(monkeypatch: pytest.MonkeyPatch) -> "Iterator[TemporaryNode]":  # noqa: UP037
     """Run a new node for one test, and point `TicketBroker.from_config()` and the CLI at it."""
     import ticketing
 
@@ -45,6 +44,6 @@ def ticketing_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[TemporaryNode]:
 
 
 @pytest.fixture
-def ticketing_broker(ticketing_node: TemporaryNode) -> TicketBroker:
+def ticketing_broker(ticketing_node: "TemporaryNode") -> "TicketBroker":  # noqa: UP037
     """Return a broker for `ticketing_node`."""
     return ticketing_node.broker()

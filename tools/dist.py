@@ -3,8 +3,6 @@
 Each package is built from a copy of its sources, so that the results of earlier builds cannot get into it.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Regenerate the pictures in docs/images from real temporary clusters: `make screenshots`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Copy `ticketing.__version__` into the manifests and pages that cannot read it. `make docs` runs this."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

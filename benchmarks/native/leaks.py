@@ -1,7 +1,5 @@
 """Check that the native libraries' memory does not grow with the number of locks that they have taken."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

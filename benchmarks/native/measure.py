@@ -1,7 +1,5 @@
 """The speed of the native libraries and their rivals, in alternating rounds."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The languages and their clients."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The worker for the Python library and for HTTP. benchmarks/README.md defines its protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

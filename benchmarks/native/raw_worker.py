@@ -1,7 +1,5 @@
 """The reference worker: one pipelined session, without retries, leases or a task for each caller."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

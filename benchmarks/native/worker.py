@@ -1,7 +1,5 @@
 """The harness side of the worker protocol, which benchmarks/README.md defines."""
 
-from __future__ import annotations
-
 import json
 import select
 import subprocess

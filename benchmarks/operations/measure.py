@@ -1,7 +1,5 @@
 """Measure the CPU time of each operation: that of its client, of the three nodes and of the gateway."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """The operations, the interfaces and the sizes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from benchmarks.native.plan import Program, build_go, build_jvm, build_rust, build_typescript

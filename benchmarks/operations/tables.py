@@ -1,7 +1,5 @@
 """The table of operations."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from benchmarks.figure import markdown, ratio, values, with_range

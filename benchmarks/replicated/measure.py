@@ -1,7 +1,5 @@
 """The two measurements: speed in alternating rounds, and the pause after the leader fails."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import statistics

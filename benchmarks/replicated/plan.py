@@ -1,7 +1,5 @@
 """The loads, and each system's settings. benchmarks/tables/replicated.md gives the reasons."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from benchmarks.systems import hazelcast

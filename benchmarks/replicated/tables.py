@@ -1,7 +1,5 @@
 """The tables of the replicated systems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from benchmarks.figure import NOT_MEASURED, Runs, fill, markdown, median, number, ratio, values, with_range

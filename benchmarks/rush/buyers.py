@@ -1,7 +1,5 @@
 """The buyers that run in Python. A `Shop` takes the same rush command as a native worker."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Draws sales against arriving buyers as an SVG file. The same results always give the same text."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator
 from pathlib import Path

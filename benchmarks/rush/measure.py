@@ -1,7 +1,5 @@
 """One measured rush, and what other users of the cluster see meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """The three parts of the rush. Each adds its measurements to the results."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import NamedTuple

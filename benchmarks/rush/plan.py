@@ -1,7 +1,5 @@
 """The loads and clients of the rush. benchmarks/tables/rush.md gives the method."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

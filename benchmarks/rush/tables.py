@@ -1,7 +1,5 @@
 """The tables of benchmarks/tables/rush.md."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """How long an item's sales pause when a worker freezes with an open transaction and several waiters."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """A closed loop of buyers, and a shopper who loads another page through the same pool."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The row lock and the fenced block on MySQL. The driver blocks, so each buyer has a thread."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ways to keep the stock right. Each takes its connection as late as it can."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial

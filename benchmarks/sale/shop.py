@@ -1,7 +1,5 @@
 """The shop's tables, and what one of its workers does with them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import defaultdict

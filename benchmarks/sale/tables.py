@@ -1,7 +1,5 @@
 """The tables of benchmarks/tables/sale.md."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from benchmarks.figure import NOT_MEASURED, Runs, markdown, ratio, values, with_range

@@ -1,7 +1,5 @@
 """A temporary cluster for benchmarks."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import NamedTuple

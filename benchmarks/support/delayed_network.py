@@ -4,8 +4,6 @@ Not every kernel has netem, so a process delays the packets between TUN devices.
 coarse for this: it sleeps in whole milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import multiprocessing

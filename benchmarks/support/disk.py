@@ -1,7 +1,5 @@
 """Describes and times the disk that holds etcd's log."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

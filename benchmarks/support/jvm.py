@@ -1,7 +1,5 @@
 """Builds the JVM worker, and runs it and the servers that Maven provides."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

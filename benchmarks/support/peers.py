@@ -1,7 +1,5 @@
 """Installs etcd, PostgreSQL, Redis and their clients, outside the project's environment."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil

@@ -7,8 +7,6 @@ concurrent caller needs its own. The few small messages are encoded here:
     LeaseGrantRequest: TTL = 1          LeaseGrantResponse: ID = 2    LeaseKeepAliveRequest: ID = 1
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

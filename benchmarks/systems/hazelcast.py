@@ -1,7 +1,5 @@
 """Three CP members of Hazelcast, in memory and without TLS, which its free edition lacks."""
 
-from __future__ import annotations
-
 import json
 import re
 

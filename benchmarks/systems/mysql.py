@@ -1,7 +1,5 @@
 """One MySQL server for the sale's stock, used through mysqlclient."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.metadata

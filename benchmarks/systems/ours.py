@@ -1,7 +1,5 @@
 """The product, used through `lock()`."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import time

@@ -3,8 +3,6 @@
 Such a lock belongs to a connection, so each concurrent caller keeps its own. Both drivers prepare the two statements.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shutil

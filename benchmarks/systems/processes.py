@@ -1,7 +1,5 @@
 """Starts and stops server processes, and reads their CPU time."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

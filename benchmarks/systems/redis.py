@@ -1,7 +1,5 @@
 """Redis without persistence, used through redis-py's `Lock` with its defaults."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The interface of a measured system and its clients."""
 
-from __future__ import annotations
-
 import datetime
 import shutil
 import signal

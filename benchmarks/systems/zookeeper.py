@@ -1,7 +1,5 @@
 """Three ZooKeeper servers without TLS, with their files in memory."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

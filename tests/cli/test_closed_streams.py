@@ -1,7 +1,5 @@
 """Commands started with closed standard streams (`2>&-`), as some supervisors and scripts do."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Exit codes and JSON keys of the lock, node and development commands."""
 
-from __future__ import annotations
-
 from array import array
 from pathlib import Path
 from typing import Any, NoReturn

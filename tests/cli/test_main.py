@@ -1,7 +1,5 @@
 """Usage errors, output failures and imports of the `ticketing` command."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

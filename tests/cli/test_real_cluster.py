@@ -1,7 +1,5 @@
 """The commands against real node processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

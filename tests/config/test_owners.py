@@ -1,7 +1,5 @@
 """File ownership when root or another user edits a service user's files."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Real clusters that scenarios share, and faults for them. Each cluster starts on first use."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The objects that scenarios use, and the scenario registry."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

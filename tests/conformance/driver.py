@@ -1,7 +1,5 @@
 """Conformance driver for the Python client. tests/conformance/README.md describes its line protocol."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The scenarios that cannot apply to a library, with the reasons. Every library passes all the others."""
 
-from __future__ import annotations
-
 from tests.conformance.library import Library
 
 _NOT_WITHOUT_ACQUIRE = {

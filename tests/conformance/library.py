@@ -1,7 +1,5 @@
 """The libraries under test, and the harness side of the driver protocol in README.md."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

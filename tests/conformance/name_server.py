@@ -1,7 +1,5 @@
 """A scripted DNS server on loopback, and drivers that ask only it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 `python -m tests.conformance.rolling_restarts [LIBRARY] [TRIES]` prints the failures, and exits with 1 if there are any.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

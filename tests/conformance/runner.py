@@ -1,7 +1,5 @@
 """Runs scenarios concurrently, because most of them wait for real timeouts. Each runs exactly once."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """A scripted server that speaks the wire protocol and misbehaves on request."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -1,7 +1,5 @@
 """Runs every scenario against each client library. See tests/conformance/README.md."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """All libraries use the same keys and permits of one TLS cluster, through each kind of leader change."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

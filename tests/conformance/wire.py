@@ -3,8 +3,6 @@
 It shares no code with the product, so that the product is not checked against itself.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

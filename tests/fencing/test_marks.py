@@ -1,7 +1,5 @@
 """Fencing behaves the same on every supported driver and database."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import threading

@@ -1,7 +1,5 @@
 """Driver-specific transaction states, session binds and custom tables."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

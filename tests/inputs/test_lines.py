@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from ticketing.inputs.lines import find_lines, line_of
 
 TEXT = '''\

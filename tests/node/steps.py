@@ -1,7 +1,5 @@
 """Steps that several tests of whole nodes share."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.node.fake_shell import OWNER, Machine, VirtualCluster

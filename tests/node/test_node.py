@@ -1,7 +1,5 @@
 """Bootstrap, grants and failover on whole nodes."""
 
-from __future__ import annotations
-
 from tests.node.fake_shell import OWNER, VirtualCluster, formed
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND

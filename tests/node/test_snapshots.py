@@ -1,7 +1,5 @@
 """Snapshots between whole nodes."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

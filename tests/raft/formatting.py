@@ -1,7 +1,5 @@
 """Formats messages, entries and configurations for transcripts. A log position is `index/term`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
 

@@ -4,8 +4,6 @@ These walk the whole log, so they are too slow for the product. The invariants b
 matching, leader completeness, state machine safety) are checked by the harness that sees all of them.
 """
 
-from __future__ import annotations
-
 from tests.support.violation import Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role

@@ -4,8 +4,6 @@ After every event it checks each member's invariants, the four Raft safety prope
 commits, that no timestamp precedes its proposal, and that a member keeps what it has acknowledged in its term.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Iterable

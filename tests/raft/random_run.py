@@ -4,8 +4,6 @@ Each run disables some kinds of fault and makes others extreme (swarm testing). 
 configuration that may be in effect, because that loses the state by design.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.raft.network import Network, Process, S

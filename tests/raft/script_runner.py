@@ -1,7 +1,5 @@
 """Runs interaction scripts and produces their transcripts. `scripts/README.md` describes the language."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

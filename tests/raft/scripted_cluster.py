@@ -4,8 +4,6 @@ All members share one clock. Messages stay on the wire until they are delivered 
 so election timeouts are 400 ms for n1, 450 ms for n2, 500 ms for n3, and so on.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple

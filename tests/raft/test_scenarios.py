@@ -1,7 +1,5 @@
 """Failures reported for other Raft systems, replayed on a `Network` that checks safety after every event."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

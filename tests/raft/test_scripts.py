@@ -1,7 +1,5 @@
 """Runs every script in scripts/ and compares the result with its recorded transcript."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

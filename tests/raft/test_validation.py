@@ -1,7 +1,5 @@
 """An impossible message changes nothing at its receiver and breaks no invariant."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Fixtures that run a test on both asyncio and uvloop, and a test CA."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Client connections over real sockets: admission, flow control and closing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

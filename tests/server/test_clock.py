@@ -1,7 +1,5 @@
 """The elapsed clock, from faked readings."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Log formats, rate limits, escaping and the bounded queue."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """The longest loop iteration, in elapsed time and CPU time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Peer links over real sockets: dialled and accepted, with and without mutual TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The real node behind the real shell: one standalone, and three that form a domain over mutual TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """A node process: startup errors, the ready line and signals."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """The asyncio shell: iterations, the timer, disk writes and exit."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ Exits with 1 after a violation. After a signal it finishes the running seeds, pr
 plus the signal number.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

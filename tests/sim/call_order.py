@@ -1,7 +1,5 @@
 """A late phase of some runs: one client starts many calls together, and must be served in that order."""
 
-from __future__ import annotations
-
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
 

@@ -1,7 +1,5 @@
 """Run many seeds in parallel."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

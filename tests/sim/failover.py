@@ -1,7 +1,5 @@
 """The last phase of some runs: change the leader under some queues, and check that their order survives."""
 
-from __future__ import annotations
-
 from tests.sim.call_order import start_calls_together
 from tests.sim.history.calls import Call
 from tests.sim.large_waiter import send_a_large_call_into_a_stream

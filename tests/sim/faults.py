@@ -1,7 +1,5 @@
 """Inject faults at the rates that the run's `Swarm` gives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ They have their own seeds, from `FIRST_SEED` on, and judge by the injected fault
 - It ends at a node that could not hand over to a fitter one.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The seeds that the test suites run."""
 
-from __future__ import annotations
-
 from tests.sim import fitness, majority, verdict
 
 QUICK = range(20)

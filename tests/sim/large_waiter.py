@@ -1,7 +1,5 @@
 """A late phase of some runs: small calls keep a semaphore busy, and a call for most of its permits must get through."""
 
-from __future__ import annotations
-
 from tests.sim.history.calls import Call
 from tests.sim.lost_clients import serving_term
 from tests.sim.world import MS, S, Violation

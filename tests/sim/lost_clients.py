@@ -1,7 +1,5 @@
 """A late phase of some runs: freeze clients that have many waiters, and check what that costs the others."""
 
-from __future__ import annotations
-
 from tests.sim.history.calls import Call
 from tests.sim.world import MS, S, Violation
 from ticketing.protocol.fields import SHARED

@@ -7,8 +7,6 @@ Besides safety, they check two properties:
 - Another node's return never lengthens a recovery, and neither does this mode when all nodes are back (`late_return`).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.sim.clients.behaviour import Behaviour

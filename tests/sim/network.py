@@ -4,8 +4,6 @@ Sent bytes wait in the sender's queue until delivery, and a partition holds them
 unacknowledged for the user timeout close the sender's end. The other end learns of that only if the path is open.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Protocol

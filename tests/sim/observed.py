@@ -1,7 +1,5 @@
 """A real node with hooks that show Raft's output to an observer."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from tests.node.inspected import InspectedNode

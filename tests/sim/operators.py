@@ -1,7 +1,5 @@
 """Simulated operator commands, on a running cluster and after quorum loss."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from tests.sim.membership import Membership

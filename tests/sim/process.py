@@ -1,7 +1,5 @@
 """A simulated node process: its socket buffers, event loop and exit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

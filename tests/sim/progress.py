@@ -1,7 +1,5 @@
 """The progress that a healed cluster must make."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.sim.history import Request

@@ -1,7 +1,5 @@
 """An independent majority count, so that a bug in `ticketing.raft.quorum` cannot hide from the checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ticketing.raft.types import Configuration, Member

@@ -1,7 +1,5 @@
 """Run one seed."""
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import time

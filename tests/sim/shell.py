@@ -1,7 +1,5 @@
 """The `Shell` of a simulated node, on virtual clocks, network and disk."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Swarm testing: each seed draws which faults its run has, and how strong they are."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from tests.sim.world import MS, PPB, S, World

@@ -1,7 +1,5 @@
 """Fixed seeds, so coverage does not depend on the machine. `python -m tests.sim` runs any others."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

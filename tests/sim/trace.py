@@ -1,7 +1,5 @@
 """Format peer messages for the trace, one per line, as `tests/raft` does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from tests.raft.formatting import show_message

@@ -1,7 +1,5 @@
 """In some runs a minority stays faulty after healing. The majority must make full progress without it."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TYPE_CHECKING
 

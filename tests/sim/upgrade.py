@@ -1,7 +1,5 @@
 """Some runs begin with an unfinished upgrade, and raise the cluster version in the middle of their faults."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ They have their own seeds, from `FIRST_SEED` on, and check four properties in bo
 - Once all is repaired, it promises the most again.
 """
 
-from __future__ import annotations
-
 from itertools import combinations
 from typing import NamedTuple
 

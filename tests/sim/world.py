@@ -4,8 +4,6 @@ True time is in nanoseconds since the start of the run. All randomness comes fro
 a run. Simultaneous events run in random order, which exposes bugs that asyncio's fixed order hides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from random import Random

@@ -1,7 +1,5 @@
 """A test CA whose certificates pass strict X.509 verification, unless a test asks for easy-rsa's form."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import ssl

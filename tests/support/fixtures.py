@@ -3,8 +3,6 @@
 tests/conftest.py registers this module as a plugin, so tests need not import the fixtures.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from pathlib import Path
 

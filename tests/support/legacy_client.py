@@ -1,7 +1,5 @@
 """A minimal client for nodes that run in the test's own process."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """A minimal lock table that answers a scripted server's requests."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from tests.support.fake_server import Request

@@ -1,7 +1,5 @@
 """Temporary MySQL and MariaDB servers. `TICKETING_TESTS_MYSQL` selects another version of MySQL, such as 9.6."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import shutil

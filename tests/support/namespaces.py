@@ -5,8 +5,6 @@ so they affect both established and new connections, one direction at a time. Sl
 to a forwarder. Namespace names contain this process's id, so several runs can coexist.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -5,8 +5,6 @@ after the other; processes that share the tests are kept apart by a network name
 (Linux, as root).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

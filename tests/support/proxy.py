@@ -1,7 +1,5 @@
 """A TCP proxy whose connections a test can cut with data in flight."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

@@ -1,7 +1,5 @@
 """A minimal HTTP client, so that tests control every byte of a request."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Extract sections, commands and code blocks from the manual."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

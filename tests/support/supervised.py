@@ -3,8 +3,6 @@
 Otherwise other load on the host would cause elections of its own. A whole run needs about a third of one core.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Poll for a condition. Each function raises `AssertionError` at its deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """A raw protocol client. It sends exactly what a test asks for, without validation or retries."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """A cluster whose locks and leader a test can change. `support.fake_admin` builds its responses and serves them."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Iterator

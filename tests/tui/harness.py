@@ -3,8 +3,6 @@
 Every step ends with the barrier `Dashboard.drawn`, so a test needs `until` only after it has changed the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import unicodedata
 from collections.abc import Callable

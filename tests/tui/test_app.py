@@ -1,7 +1,5 @@
 """The interactive dashboard against a scripted cluster."""
 
-from __future__ import annotations
-
 import pytest
 from textual.color import Color
 from textual.strip import Strip

@@ -1,7 +1,5 @@
 """`ticketing top` as a command, without a cluster."""
 
-from __future__ import annotations
-
 import io
 import socket
 import subprocess

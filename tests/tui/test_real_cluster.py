@@ -1,7 +1,5 @@
 """The dashboard against real node processes and on a real terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Fake admin APIs of nodes that wait for `form`."""
 
-from __future__ import annotations
-
 from tests.support.fake_admin import FakeAdmin, Reply, Request, node_status
 
 NEW = "1983295816089600.00112233445566ff"

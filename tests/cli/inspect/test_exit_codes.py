@@ -1,7 +1,5 @@
 """Exit codes and JSON keys of the inspection commands."""
 
-from __future__ import annotations
-
 from tests.cli.inspect.forming import forms, waiting
 from tests.cli.scenarios import Scenarios
 from tests.support.fake_admin import Reply, error, lock, member, node_status

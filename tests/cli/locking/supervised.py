@@ -3,8 +3,6 @@
 Every extension and release is appended to the file that the `log` option names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

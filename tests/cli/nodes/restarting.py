@@ -1,7 +1,5 @@
 """Fake admin APIs of nodes that transfer leadership, stop and rejoin."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

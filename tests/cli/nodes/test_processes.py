@@ -1,7 +1,5 @@
 """Starting one node process."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Client tokens with limited rights: the `D` reply, quotas and removal."""
 
-from __future__ import annotations
-
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 from tests.conformance.scenarios.scheduling import leader_and_broker

@@ -1,7 +1,5 @@
 """Argument validation. Times round up to whole seconds; out-of-range values are rejected, never clamped."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Dropped futures and cancelled tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Closing and dropping a broker."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance.context import Context, now, scenario

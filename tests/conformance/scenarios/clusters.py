@@ -1,7 +1,5 @@
 """Scenarios on three real nodes, including TLS, client tokens and leader failures."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Brokers that follow their `client.toml`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Trouble on the client's own side: dead connections, a frozen process and a log that nobody reads."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

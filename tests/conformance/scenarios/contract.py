@@ -1,7 +1,5 @@
 """The holder's contract: outages, bounded waits, upkeep, elections, draining and hooks."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

@@ -1,7 +1,5 @@
 """Finding the leader from one address: loopback hints, load balancers and the first connection."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """Domain selection. A domain is one cluster lifetime, from bootstrap to quorum loss."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

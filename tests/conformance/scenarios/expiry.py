@@ -1,7 +1,5 @@
 """Conservative expiry, lost tickets and extensions."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

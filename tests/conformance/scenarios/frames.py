@@ -1,7 +1,5 @@
 """Exact frame bytes and reply matching."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

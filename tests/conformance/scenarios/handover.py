@@ -1,7 +1,5 @@
 """A try-acquire survives a planned change of leader, and does not wait out a real outage."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

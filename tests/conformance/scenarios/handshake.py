@@ -1,7 +1,5 @@
 """The handshake: banner, response and first line."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

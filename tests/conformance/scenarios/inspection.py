@@ -1,7 +1,5 @@
 """Inspect, watch, notes, adopt, and the holder in a timeout: the `I` request and its replies."""
 
-from __future__ import annotations
-
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 

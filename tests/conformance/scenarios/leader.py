@@ -1,7 +1,5 @@
 """Leader tracking (`L`, `V`, `M`, `E`), reconnection and back-off."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

@@ -1,7 +1,5 @@
 """The caller's limit on how many of a broker's calls wait for a key."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

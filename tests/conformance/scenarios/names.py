@@ -1,7 +1,5 @@
 """Host names: slow and failed look-ups, and one name for several nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance.context import Context, scenario

@@ -1,7 +1,5 @@
 """A scheduled job that several hosts start, and one runs."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from dataclasses import dataclass

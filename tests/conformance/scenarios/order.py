@@ -1,7 +1,5 @@
 """Calls that one broker starts in order on one thread are sent, and served, in that order."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance.context import Acquire, Broker, Context, scenario

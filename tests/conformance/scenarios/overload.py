@@ -1,7 +1,5 @@
 """What a timeout costs, and how a broker behaves when more callers arrive than can be served."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """Readers, mixed limits and nested requests: the options of `W`."""
 
-from __future__ import annotations
-
 from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 

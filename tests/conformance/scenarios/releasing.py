@@ -1,7 +1,5 @@
 """Releases use the exact fencing token and retry for at most five seconds."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

@@ -1,7 +1,5 @@
 """Missing, malformed and unmatched replies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Queue positions, key sets and semaphores: the `W` request and its replies."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

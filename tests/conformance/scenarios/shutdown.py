@@ -3,8 +3,6 @@
 A drain that must end promptly has a timeout of 200 s, which is longer than the harness waits for an answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from functools import partial

@@ -1,7 +1,5 @@
 """The four TLS modes. A client never falls back to a weaker one."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import timedelta
 

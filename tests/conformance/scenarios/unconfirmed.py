@@ -1,7 +1,5 @@
 """Releases that the caller does not wait for."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

@@ -1,7 +1,5 @@
 """Waits, try-acquires and readiness."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance.context import Context, now, scenario

@@ -1,7 +1,5 @@
 """Several permits in one request: the option `c` of `W`, the reply `Y`, and weights in `S`."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.conformance import wire

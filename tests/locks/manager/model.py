@@ -1,7 +1,5 @@
 """A naive reference model of the lock manager. It uses plain lists and re-examines everything after each step."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Basic lock manager behaviour: grant, queue, hand over, release and time out."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.locks.manager.harness import FIRST_TOKEN, MS, OWNER, Harness, clients

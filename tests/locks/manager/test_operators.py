@@ -1,7 +1,5 @@
 """Revocations, queue views and status values."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.locks.manager.harness import OWNER, Harness, S, clients

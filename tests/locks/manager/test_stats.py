@@ -1,7 +1,5 @@
 """Duration histograms and queue pages."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

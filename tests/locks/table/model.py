@@ -1,7 +1,5 @@
 """A naive reference model of the lock table, and strategies for property tests."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Read a table's snapshot, and load it into a new table."""
 
-from __future__ import annotations
-
 import msgspec
 
 from ticketing.locks.table.restore import SnapshotLoader

@@ -1,7 +1,5 @@
 """The partitioned index of held keys."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

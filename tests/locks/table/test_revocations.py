@@ -1,7 +1,5 @@
 """The revocations that the table records for the audit log."""
 
-from __future__ import annotations
-
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.table.table import LockTable
 

@@ -1,7 +1,5 @@
 """State checksums at a requested index."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.fake_shell import OWNER, Machine, VirtualCluster, formed

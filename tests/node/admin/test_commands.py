@@ -1,7 +1,5 @@
 """Admin commands on whole nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The event log, and the events that a node emits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

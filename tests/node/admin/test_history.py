@@ -1,7 +1,5 @@
 """The history of grants, the expiry log and the hottest keys, on whole nodes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import tracemalloc

@@ -1,7 +1,5 @@
 """Admin queries on whole nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

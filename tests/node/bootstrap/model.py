@@ -4,8 +4,6 @@ There is no Raft. A domain has a leader if a majority of its processes are linke
 Links deliver in order, and a cut loses the frames in flight.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from random import Random
 

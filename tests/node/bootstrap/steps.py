@@ -1,7 +1,5 @@
 """Steps that the tests of recovery share."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A new domain waits for every lease that can be alive, and no longer. See design/recovery.md."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

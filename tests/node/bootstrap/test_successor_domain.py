@@ -1,7 +1,5 @@
 """A successor domain that includes surviving processes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

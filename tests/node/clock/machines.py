@@ -1,7 +1,5 @@
 """Simulated machines whose wall and elapsed clocks deviate from true time by known amounts."""
 
-from __future__ import annotations
-
 from ticketing.node.clock.gate import ClockGate
 from ticketing.raft.types import Member
 from ticketing.units import MS

@@ -1,7 +1,5 @@
 """Clock samples, rate estimates and the clock gate."""
 
-from __future__ import annotations
-
 import itertools
 
 import msgspec

@@ -4,8 +4,6 @@ A configuration commits on the next tick if both majorities are alive. A joint c
 one, and a live learner catches up after a fixed delay.
 """
 
-from __future__ import annotations
-
 from tests.node.clock.machines import S
 from ticketing.node.membership.actions import Action, Done, ProposeChange, SendAccepted, Transfer
 from ticketing.node.membership.liveness import ClusterView, MemberView

@@ -1,7 +1,5 @@
 """Which addresses are dialed when the configuration, the member records and a peer's claims differ."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Stop, restart and replace whole nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -1,7 +1,5 @@
 """The replicated member records."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The join requests of a non-member."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The replacement rules, including leader changes between any two steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.clock.machines import S

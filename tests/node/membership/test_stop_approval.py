@@ -1,7 +1,5 @@
 """Stop approval: the leader's decisions and those of the stopping process."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.clock.machines import S

@@ -1,7 +1,5 @@
 """Which TLS certificates are valid for which node name, including when a node moves to another host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

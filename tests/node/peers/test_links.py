@@ -1,7 +1,5 @@
 """Links between complete nodes: invalid frames, silence, exited processes and connection limits."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

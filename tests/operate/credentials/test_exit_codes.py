@@ -1,7 +1,5 @@
 """Exit codes and JSON keys of the configuration and credential commands."""
 
-from __future__ import annotations
-
 from tests.cli.scenarios import Scenarios
 from tests.operate.credentials.hosts import Hosts
 from ticketing.operate.diagnostics.port_probe import Probe

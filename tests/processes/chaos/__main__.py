@@ -4,8 +4,6 @@ Exits 0 on success, 1 on a violation, 2 if a prerequisite is missing, and 130 wh
 slow run are kept. Namespaces and processes are always removed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

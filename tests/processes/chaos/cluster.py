@@ -1,7 +1,5 @@
 """The cluster from an operator's side: created by `ticketing init`, polled over the admin API, changed by commands."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

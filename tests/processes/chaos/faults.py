@@ -1,7 +1,5 @@
 """One function per kind of fault. Each injects its fault, waits for the planned time and then undoes it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

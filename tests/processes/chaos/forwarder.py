@@ -8,8 +8,6 @@ for delay ± jitter. `loss` and `twice` are probabilities, and `bytes_per_s` 0 i
 delay.
 """
 
-from __future__ import annotations
-
 import fcntl
 import heapq
 import json

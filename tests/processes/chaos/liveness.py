@@ -5,8 +5,6 @@ are each reachable by some client. A leader with such a majority keeps its role,
 Failure detection, election and leader discovery all count towards the measured time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Sequence
 from itertools import combinations, pairwise

@@ -3,8 +3,6 @@
 Only processes started here are signalled. The kernel kills them if the run itself is killed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import shutil

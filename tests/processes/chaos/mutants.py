@@ -4,8 +4,6 @@ Each mutant is applied to a copy of the source, where a short run must report a 
 `tests/sim/mutants`. The others affect the client library and fencing, which the simulator does not cover.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

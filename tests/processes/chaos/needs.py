@@ -1,7 +1,5 @@
 """Prerequisites of a run: root, network namespaces, nftables, TUN devices, libfaketime and PostgreSQL."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Executes a plan: injects each round of faults, waits for recovery, and records what happened."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

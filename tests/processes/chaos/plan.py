@@ -4,8 +4,6 @@ Victims are named by role (`leader`, `follower-2`), because the leader is not kn
 within a round, and the cluster recovers fully between rounds. Only a power cut destroys the state of a majority.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any

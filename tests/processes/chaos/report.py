@@ -1,7 +1,5 @@
 """The results of a run, as JSON and as text."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

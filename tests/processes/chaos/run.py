@@ -1,7 +1,5 @@
 """One chaos run: set up the machines, cluster and clients, inject faults, then check the results."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

@@ -1,7 +1,5 @@
 """Detects stalls of the host, so that a report can tell them from cluster outages."""
 
-from __future__ import annotations
-
 import threading
 import time
 from types import TracebackType

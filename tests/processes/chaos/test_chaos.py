@@ -1,7 +1,5 @@
 """The short chaos profile: three real nodes, under a minute of faults, and all checks."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

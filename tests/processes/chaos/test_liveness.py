@@ -1,7 +1,5 @@
 """When a majority could serve, and the gaps between grants meanwhile."""
 
-from __future__ import annotations
-
 from tests.processes.chaos.liveness import Gap, Timeline, majority
 
 FIVE = ("a", "b", "c", "d", "e")

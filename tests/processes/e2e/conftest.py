@@ -1,7 +1,5 @@
 """Every test in this folder starts real nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

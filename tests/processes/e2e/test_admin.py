@@ -1,7 +1,5 @@
 """The admin API of a cluster of real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

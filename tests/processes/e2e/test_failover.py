@@ -1,7 +1,5 @@
 """The leader is killed or stopped under load."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

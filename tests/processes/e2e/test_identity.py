@@ -1,7 +1,5 @@
 """Real nodes: the directory lock, rejoining, and bootstrap after a total loss."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

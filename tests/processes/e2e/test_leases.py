@@ -1,7 +1,5 @@
 """Leases keep their expiry time through client, leader and voter failures."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

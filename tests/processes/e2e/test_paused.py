@@ -1,7 +1,5 @@
 """Paused nodes: a minority grants nothing, and a resumed leader sends no stale response."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """A real standalone node."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from tests.support.fixtures import MakeCluster, OpenSession

@@ -1,7 +1,5 @@
 """Real nodes stop one at a time, and keep a majority unless they are forced."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Three nodes with TLS on every port, as created by `init --tls`."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

@@ -1,7 +1,5 @@
 """One real standalone node per test module. Each test uses its own keys."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

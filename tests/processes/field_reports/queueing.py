@@ -1,7 +1,5 @@
 """Reads a key's wait queue through the admin API."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from tests.support.cluster import NodeProcess

@@ -1,7 +1,5 @@
 """Callers never get success without a lock, or an error of the wrong kind."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes do not leak memory per key, accept replayed handshakes or hang on shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An outage neither expires all leases at once nor freezes them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The client does not depend on POSIX-only functions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Wait queues keep their order, leak no entries and do not consume the lease."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

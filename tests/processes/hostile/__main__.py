@@ -5,8 +5,6 @@ Usage: python -m tests.processes.hostile [--long] [--flavour TEXT]
 `--long` runs each flood for 20 s. Latency is only reported; the exit code reflects the resource limits.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

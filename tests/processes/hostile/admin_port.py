@@ -1,7 +1,5 @@
 """Invalid and excessive admin API requests, with and without the token."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -3,8 +3,6 @@
 A memory limit is the allowed peak growth of the node's resident set during a case, in MiB.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 MEMORY_MIB = 12

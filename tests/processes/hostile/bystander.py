@@ -5,8 +5,6 @@ Usage: python -m tests.processes.hostile.bystander TOKEN CA|off ADDRESS...
 It prints `[monotonic start, milliseconds, error or null]` per acquire, and exits when stdin closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Runs the cases against a test cluster and measures their cost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

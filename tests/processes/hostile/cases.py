@@ -1,7 +1,5 @@
 """The definition of a case and of the test cluster that it runs against."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Invalid certificates from a dialling peer, and a half-written certificate rotation."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import signal

@@ -1,7 +1,5 @@
 """Misbehaving clients, before and after authentication."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Raw test connections from several loopback source addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -5,8 +5,6 @@ Usage: python -m tests.processes.hostile.fuzz [--seconds N] [PARSER...]
 Each parser runs in its own process. Add any failing input to the examples in `parsers.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

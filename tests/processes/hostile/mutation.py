@@ -1,7 +1,5 @@
 """Seeded mutations of valid inputs."""
 
-from __future__ import annotations
-
 from random import Random
 
 SPECIAL_BYTES = (

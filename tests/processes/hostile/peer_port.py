@@ -1,7 +1,5 @@
 """Misbehaving peers: without the peer secret, with replayed messages, and with the secret."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Observes a node from outside: memory, descriptors, log and the latency of a well-behaved client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Starts the clusters that the cases run against."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path

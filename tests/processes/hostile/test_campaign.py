@@ -3,8 +3,6 @@
 The cases run once, on four clusters concurrently. The tests check the results.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """For any input, a parser returns a value or raises its documented error."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Stalled and excessive TLS input on the client port."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import ssl

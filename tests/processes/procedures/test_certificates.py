@@ -1,7 +1,5 @@
 """Invalid and expiring certificates on real nodes: reports, warnings and recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import json

@@ -1,7 +1,5 @@
 """Real nodes whose clocks jump or run at the wrong rate."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

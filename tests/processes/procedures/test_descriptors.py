@@ -1,7 +1,5 @@
 """A node raises its descriptor limit, derives its connection limit from it, and survives reaching it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

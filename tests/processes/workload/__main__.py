@@ -4,8 +4,6 @@ With a database it runs the `CHAOS` profile. Without one it runs `STEADY` and ke
 reloads the client file, as a redeployed application would. On SIGTERM the workers finish their actions and exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

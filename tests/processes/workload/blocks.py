@@ -7,8 +7,6 @@ loop hold locks long enough to need extensions. Each grant's note names its call
 holds a key. The library logs everything to stderr. The program finishes its blocks and exits when its input closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

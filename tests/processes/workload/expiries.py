@@ -1,7 +1,5 @@
 """When a grant may have expired, as far as the clients can tell. Only then may the leader skip a waiter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

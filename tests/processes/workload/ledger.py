@@ -4,8 +4,6 @@ One transaction advances the key's fencing mark, increments its `stock` row and 
 serial number is drawn while the mark is locked, so it gives the commit order for each key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Follows a workload's history while it runs, and runs the `STEADY` profile inside a test."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the workload as a process on one machine of a test network. Each restart gets a new name and history file."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -8,8 +8,6 @@ leader change) stands in for a session. A call that spans epochs may have been r
 and its `N` may result from its own earlier attempt.
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import time

@@ -1,7 +1,5 @@
 """Fencing refuses a late writer, and the database check detects each kind of violation."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

@@ -1,7 +1,5 @@
 """Client event logs become histories in which the checker finds violations."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -4,8 +4,6 @@ They acquire, extend, release, cancel, abandon and overstay locks, shared locks,
 make fenced writes. A `Profile` selects which of these they do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Compares the simulator's runs by the sources and by the compiled build. `make test-compiled` runs it."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

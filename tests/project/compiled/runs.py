@@ -1,7 +1,5 @@
 """The same seeds, run by the sources and by the compiled build."""
 
-from __future__ import annotations
-
 import json
 import os
 import runpy

@@ -1,7 +1,5 @@
 """Authentication, limits and commands of the admin server, with a scripted node."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """The lock, member, event and metric routes of a real standalone node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import string

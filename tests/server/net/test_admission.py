@@ -1,7 +1,5 @@
 """The pool of connections that have not authenticated."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

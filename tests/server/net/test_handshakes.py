@@ -1,7 +1,5 @@
 """The CPU budget for TLS handshakes per loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

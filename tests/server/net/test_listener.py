@@ -1,7 +1,5 @@
 """Binding addresses, and accepting when descriptors run out."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Client input per loop iteration is bounded, and none is lost or reordered."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import socket

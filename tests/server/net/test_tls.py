@@ -1,7 +1,5 @@
 """TLS over memory buffers, its input limits, and certificate reloads."""
 
-from __future__ import annotations
-
 import datetime
 import itertools
 import ssl

@@ -1,7 +1,5 @@
 """The randomized behaviour of simulated clients."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.sim.swarm import Theme

@@ -1,7 +1,5 @@
 """Simulated clients. They speak the wire protocol, sometimes incorrectly, and record a history in true time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from tests.sim.clients.behaviour import Behaviour

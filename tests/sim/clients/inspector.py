@@ -1,7 +1,5 @@
 """A client that inspects and watches keys on every node, including leaders that have been deposed."""
 
-from __future__ import annotations
-
 import itertools
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Invalid releases, extensions and cancels. Each must get `N` and change nothing."""
 
-from __future__ import annotations
-
 from random import Random
 
 from tests.sim.history import History, Request

@@ -1,7 +1,5 @@
 """A `lock()` client with a scoped token, which also tries to end other clients' calls."""
 
-from __future__ import annotations
-
 from tests.sim.clients.lock_client import KEYS, LockClient
 from tests.sim.world import MS, Violation
 from ticketing.protocol import frames

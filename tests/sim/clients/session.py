@@ -1,7 +1,5 @@
 """A simulated client's connection and its unanswered requests."""
 
-from __future__ import annotations
-
 from tests.sim.history import Request
 from tests.sim.network import End
 from ticketing.protocol.decoder import ReplyDecoder

@@ -5,8 +5,6 @@ few facts from the harness. Each rule is one function. Chaos runs record million
 quadratic in the requests per key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.history.calls import check_calls

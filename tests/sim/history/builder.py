@@ -1,7 +1,5 @@
 """Build histories for the history checker's tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.history import History, Hold, Request

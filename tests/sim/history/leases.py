@@ -1,7 +1,5 @@
 """Rules that a key becomes free when its lease expires, and then goes to a waiter."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from tests.sim.history.observations import LOST, SURE, Observations, Request, first_cancels

@@ -1,7 +1,5 @@
 """The recorded history: requests, holds, and the facts that the harness adds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.history.calls import Call

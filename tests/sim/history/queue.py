@@ -1,7 +1,5 @@
 """Rules for FIFO order."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 

@@ -3,8 +3,6 @@
 `R` and `X` mean that the lock was held, and `N` that it was not. Only the rule for `N` depends on clock rates.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 
 from tests.sim.history.observations import LOST, SURE, Hold, Observations, Request

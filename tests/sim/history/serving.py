@@ -1,7 +1,5 @@
 """Records when each node was the serving leader. The timing rules depend on it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.locks.inspection import is_starved

@@ -1,7 +1,5 @@
 """Tests of the checker's rules for releases, extensions and cancels."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.history import LOST

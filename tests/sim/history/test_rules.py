@@ -1,7 +1,5 @@
 """Tests of the history checker, with valid histories and a violation of each rule."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.history import LOST, Hold, Request

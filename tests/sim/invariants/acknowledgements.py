@@ -3,8 +3,6 @@
 These checks catch a bug at its first step, because its visible consequences are rare and come late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.sim.quorum import majority

@@ -4,8 +4,6 @@ A grant needs a majority whose wall clocks are known to be close and whose rates
 forbidden while the leader's own rate is proven wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Check what the disks would allow a majority to do, at any moment and whether or not it happens."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import msgspec

@@ -1,7 +1,5 @@
 """Check that a node does not spin."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.sim.world import S, Violation

@@ -1,7 +1,5 @@
 """Check that a replaced or removed installation never becomes a member again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Check the upper and lower bounds on a member's log size."""
 
-from __future__ import annotations
-
 from tests.sim.invariants.observations import Domain
 from tests.sim.world import Violation
 from ticketing.raft.core import COMPACTED_AT_ONCE, Raft

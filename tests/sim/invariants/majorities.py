@@ -3,8 +3,6 @@
 Committed entries must be stored on a majority, and acknowledged entries on the member that acknowledged them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The observations that the checks keep for each process and each domain."""
 
-from __future__ import annotations
-
 from tests.raft.invariants import Witness
 from tests.sim.invariants.idle import Idle
 from tests.sim.invariants.lock_manager import ManagerChecks

@@ -1,7 +1,5 @@
 """Check stop approvals against the processes that are really running."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

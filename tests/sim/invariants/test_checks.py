@@ -1,7 +1,5 @@
 """The invariant checks fail when their recorded observations are falsified."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The record of one call of an application."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

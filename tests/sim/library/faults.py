@@ -1,7 +1,5 @@
 """Add the faults of applications to those of the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Check what the holders believe against true time and the leader's table."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, Violation

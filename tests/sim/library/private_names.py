@@ -1,7 +1,5 @@
 """Every private name of CPython or of the library that these runs replace or use. Check here after an upgrade."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ The library's first 20 redials follow each other within 50 ms, and take at least
 sockets, and a program can have two pools of them. It therefore judges only the cases that leave no doubt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.sim.world import MS, World

@@ -1,7 +1,5 @@
 """Sockets on the virtual network, and the two ways to wait for them."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import math

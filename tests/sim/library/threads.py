@@ -4,8 +4,6 @@ A thread is a greenlet. It gives way at system calls, where a real thread gives 
 switch to a thread, and it switches only back to them.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Every call must meet the bound of docs/concepts/guarantees.md. That alone would 
 The figures are those pages', so a wrong constant in the library fails.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Use the library's documented API at random, and check what each call returns or raises."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

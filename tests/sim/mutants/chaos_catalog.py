@@ -1,7 +1,5 @@
 """The mutants that `python -m tests.processes.chaos.mutants` runs."""
 
-from __future__ import annotations
-
 from tests.sim.mutants.catalog import BY_NAME
 from tests.sim.mutants.mutant import Mutant
 

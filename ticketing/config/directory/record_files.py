@@ -1,7 +1,5 @@
 """Read and encode `operations.json` and `token-changes.json`. Each file has its own rule for damage."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

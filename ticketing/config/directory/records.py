@@ -3,8 +3,6 @@
 These classes are the stored format, so their fields must keep their names. `record_files.py` reads and encodes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Capacity limits, the proposal budget and slices, which bound memory and the length of an iteration."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

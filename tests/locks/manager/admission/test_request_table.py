@@ -1,7 +1,5 @@
 """Runs every case of `request_table.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The indexes of `WaitQueues`."""
 
-from __future__ import annotations
-
 from copy import copy
 from random import Random
 

@@ -4,8 +4,6 @@ A signal or a stalled log excuses nothing. A freeze excuses the time that it las
 request for as long as the client cannot know of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs client processes beside a healthy cluster in a private network, and injects each client's faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Malformed input on any port gets a clear error and affects no other client."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

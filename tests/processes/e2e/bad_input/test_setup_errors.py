@@ -1,7 +1,5 @@
 """Setup mistakes give a clear error and the right exit code, and leave nothing running."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -4,8 +4,6 @@ Usage: python published_client_job.py ADDRESSES PAIRS, with the client token in 
 lines and then a JSON report. It imports nothing from this project.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

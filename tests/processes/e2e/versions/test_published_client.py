@@ -1,7 +1,5 @@
 """The published client, unmodified, against our nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess
