@@ -6,6 +6,10 @@ from pathlib import Path
 
 import pytest
 
+import saro_ticketing
+import ticketing
+from ticketing import client
+
 SCRIPT = """
 import sys
 import {module}
@@ -25,10 +29,6 @@ def test_client_imports_no_server_code_or_dependency():
 
 
 def test_all_three_packages_export_the_same_names():
-    import saro_ticketing
-    import ticketing
-    from ticketing import client
-
     for name in client.__all__:
         assert getattr(saro_ticketing, name) is getattr(client, name) is getattr(ticketing, name)
     assert not hasattr(ticketing, "no_such_name")

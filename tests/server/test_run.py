@@ -7,6 +7,7 @@ import io
 import json
 import os
 import re
+import resource
 import shutil
 import signal
 import socket
@@ -375,8 +376,6 @@ def test_missing_tls_warns_and_missing_authentication_fails(tmp_path: Path) -> N
 
 
 def test_descriptor_limit_is_reported() -> None:
-    import resource
-
     limit = raise_descriptor_limit()
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     assert 0 < limit <= soft or soft == resource.RLIM_INFINITY

@@ -1,16 +1,13 @@
 """Inject faults at the rates that the run's `Swarm` gives."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from tests.sim.quorum import majority
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS
 from tests.sim.world import MS, S
 from ticketing.node.state_files import PERMIT
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
-    from tests.sim.scenario import Scenario
+lazy from tests.sim.process import Process
+lazy from tests.sim.scenario import Scenario
 
 UNNOTICED_NS = 1200 * MS
 """How long a leader may count a killed process as alive."""

@@ -1,6 +1,6 @@
 """A real node with hooks that show Raft's output to an observer."""
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from tests.node.inspected import InspectedNode
 from tests.sim import resumes
@@ -10,9 +10,7 @@ from ticketing.node.iteration import Iteration
 from ticketing.node.settings import NodeSettings
 from ticketing.raft.output import Output
 from ticketing.raft.types import Entry
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
+lazy from tests.sim.process import Process
 
 
 class Observer(Protocol):

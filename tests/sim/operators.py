@@ -1,16 +1,14 @@
 """Simulated operator commands, on a running cluster and after quorum loss."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tests.sim.membership import Membership
 from tests.sim.world import MS, S, Violation
 from ticketing.node.errors import CannotError
 from ticketing.node.state_files import RECORD
-
-if TYPE_CHECKING:
-    from tests.sim.faults import Faults
-    from tests.sim.process import Process
-    from tests.sim.scenario import Scenario
+lazy from tests.sim.faults import Faults
+lazy from tests.sim.process import Process
+lazy from tests.sim.scenario import Scenario
 
 REVOKE_TRIES = 4
 ASK_AGAIN_NS = 5 * S

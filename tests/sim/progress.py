@@ -1,14 +1,10 @@
 """The progress that a healed cluster must make."""
 
-from typing import TYPE_CHECKING
-
 from tests.sim.history import Request
 from tests.sim.swarm import RHO_PPB
 from tests.sim.world import MS, S, Violation
-
-if TYPE_CHECKING:
-    from tests.sim.clients.client import Client
-    from tests.sim.scenario import Scenario
+lazy from tests.sim.clients.client import Client
+lazy from tests.sim.scenario import Scenario
 
 ANSWER_WITHIN_NS = 10 * S
 REJOINED_WITHIN_NS = 15 * S

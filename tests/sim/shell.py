@@ -20,10 +20,8 @@ from ticketing.node.snapshots import stream as snapshots
 from ticketing.node.snapshots.manager import SNAPSHOT
 from ticketing.node.state_files import LEASES, RECORD, SAVED, LeaseBound
 from ticketing.raft.election import Role
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
-    from ticketing.node.shell import Shell
+lazy from tests.sim.process import Process
+lazy from ticketing.node.shell import Shell
 
 SLOW_NS = 5 * S
 SPACE_AGAIN_NS = 2 * S

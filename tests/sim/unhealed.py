@@ -1,12 +1,9 @@
 """In some runs a minority stays faulty after healing. The majority must make full progress without it."""
 
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S
-
-if TYPE_CHECKING:
-    from tests.sim.scenario import Machine, Scenario
+lazy from tests.sim.scenario import Machine, Scenario
 
 
 class LastingFault(Enum):

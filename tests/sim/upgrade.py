@@ -1,15 +1,11 @@
 """Some runs begin with an unfinished upgrade, and raise the cluster version in the middle of their faults."""
 
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from tests.sim.world import MS, Violation
 from ticketing.releases import FINISHED
-
-if TYPE_CHECKING:
-    from tests.sim.history.calls import Call
-    from tests.sim.scenario import Machine, Scenario
+lazy from tests.sim.history.calls import Call
+lazy from tests.sim.scenario import Machine, Scenario
 
 UNFINISHED = 1
 

@@ -20,6 +20,12 @@ from pathlib import Path
 
 from ticketing import TicketBroker
 
+# The upgrade tests run this program with older releases, which may lack these modules.
+lazy from ticketing.inputs.client_file import read_client_file
+lazy from ticketing.operate.diagnostics.port_probe import probe
+lazy from ticketing.protocol.fields import split_address
+lazy from ticketing.protocol.handshake import READY, ClientHandshake
+
 
 def report(*words):
     """Threads print too, so a line is one write."""
@@ -27,12 +33,6 @@ def report(*words):
 
 
 def open_sessions(files):
-    # The upgrade tests run this program with older releases, which may lack these modules.
-    from ticketing.inputs.client_file import read_client_file
-    from ticketing.operate.diagnostics.port_probe import probe
-    from ticketing.protocol.fields import split_address
-    from ticketing.protocol.handshake import READY, ClientHandshake
-
     def stay(file, access, address):
         (host, port), handshake = split_address(address), ClientHandshake(access.token)
         tls = ssl.create_default_context(cafile=access.tls)

@@ -8,7 +8,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING
 
 from tests.processes.chaos.cluster import FOLDER
 from tests.processes.chaos.machines import Machine
@@ -16,9 +15,7 @@ from tests.processes.chaos.plan import Fault
 from tests.support.namespaces import CUT, RESET, lost
 from tests.support.waiting import until
 from ticketing.raft.quorum import majority
-
-if TYPE_CHECKING:
-    from tests.processes.chaos.nemesis import Nemesis
+lazy from tests.processes.chaos.nemesis import Nemesis
 
 STOP_S = 120.0
 """The stop timeout of the shipped systemd unit, plus the longest pause that can interrupt a stop."""

@@ -11,19 +11,21 @@ import sys
 import tempfile
 from pathlib import Path
 
+lazy import atheris
+
+lazy from tests.processes.hostile import parsers
+
 LENGTH_MAX = 4_096
 
 
 def fuzz_one(name: str, seconds: int, corpus: Path) -> None:
     """Does not return: libFuzzer ends the process."""
-    import atheris
-
     with atheris.instrument_imports(include=["ticketing", "tests.processes.hostile.parsers"]):
-        from tests.processes.hostile.parsers import EXAMPLES, PARSERS
-    for number, example in enumerate(EXAMPLES[name]):
+        examples = parsers.EXAMPLES[name]  # This first use of the name imports the parsers.
+    for number, example in enumerate(examples):
         (corpus / f"example-{number}").write_bytes(example)
     options = [f"-max_total_time={seconds}", f"-max_len={LENGTH_MAX}", "-verbosity=0", "-print_final_stats=1"]
-    atheris.Setup([sys.argv[0], *options, f"-artifact_prefix={name}-", str(corpus)], PARSERS[name])
+    atheris.Setup([sys.argv[0], *options, f"-artifact_prefix={name}-", str(corpus)], parsers.PARSERS[name])
     atheris.Fuzz()
 
 
@@ -35,9 +37,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.corpus is not None:
         fuzz_one(options.parsers[0], options.seconds, options.corpus)
-    from tests.processes.hostile.parsers import PARSERS
-
-    names = options.parsers or list(PARSERS)
+    names = options.parsers or list(parsers.PARSERS)
     failed = []
     for name in names:
         with tempfile.TemporaryDirectory() as corpus:

@@ -1,5 +1,6 @@
 """For any input, a parser returns a value or raises its documented error."""
 
+import tracemalloc
 from random import Random
 
 import pytest
@@ -41,8 +42,6 @@ def test_arbitrary_input(name: str, data: st.DataObject) -> None:
 
 
 def test_frame_fed_byte_by_byte_uses_bounded_memory() -> None:
-    import tracemalloc
-
     frame = encode_frame(PeerKind.RAFT, bytes(200_000))
     decoder = FrameDecoder()
     tracemalloc.start()

@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import ssl
+lazy import _ssl
 
 from tests.processes.hostile.cases import STANDALONE_TLS, THREE_TLS, TLS, Case, Target
 from tests.processes.hostile.client_port import close
@@ -95,8 +96,6 @@ def many_key_updates(stream: TlsStream, count: int) -> bytes:
 
 
 def _openssl() -> ctypes.CDLL:
-    import _ssl
-
     return ctypes.CDLL(_ssl.__file__)
 
 

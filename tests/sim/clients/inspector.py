@@ -1,7 +1,7 @@
 """A client that inspects and watches keys on every node, including leaders that have been deposed."""
 
 import itertools
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from tests.sim.clients.lock_client import KEYS
 from tests.sim.clients.session import Session
@@ -10,9 +10,7 @@ from tests.sim.world import MS, Violation
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import READY
 from ticketing.protocol.inspection import KeyInfo, parse_state
-
-if TYPE_CHECKING:
-    from tests.sim.scenario import Scenario
+lazy from tests.sim.scenario import Scenario
 
 INSPECT_EVERY = 10
 """One seed in this many has an inspector. The others stay free of its barriers, which send every batch early."""

@@ -5,15 +5,12 @@ forbidden while the leader's own rate is proven wrong.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from tests.sim.quorum import majority
 from tests.sim.world import MS, PPB, S, Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Configuration, Member
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
+lazy from tests.sim.process import Process
 
 CLOCKS_KNOWN_NS = 3 * S
 """The lifetime of a wall clock sample."""

@@ -1,11 +1,7 @@
 """Check that a node does not spin."""
 
-from typing import TYPE_CHECKING
-
 from tests.sim.world import S, Violation
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
+lazy from tests.sim.process import Process
 
 IDLE_MAX = 300
 """The limit on idle timer iterations per second. Housekeeping and Raft need 20 each, and polling expiries in flight

@@ -1,14 +1,11 @@
 """Check that a replaced or removed installation never becomes a member again."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from tests.sim.world import Violation
 from ticketing.node.settings import NodeList, NodeSpec
 from ticketing.node.state.members import MemberRecord
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
+lazy from tests.sim.process import Process
 
 
 def is_retired(spec: NodeSpec, nodes: NodeList) -> bool:

@@ -5,7 +5,6 @@ Committed entries must be stored on a majority, and acknowledged entries on the 
 
 from collections import deque
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.quorum import majority
@@ -13,9 +12,7 @@ from tests.sim.world import MS, Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.election import Role
 from ticketing.raft.types import Configuration, Member
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
+lazy from tests.sim.process import Process
 
 CAUGHT_UP_NS = 1200 * MS
 """A promoted learner must have everything committed this long ago. It exceeds an election timeout."""

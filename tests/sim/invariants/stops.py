@@ -1,15 +1,12 @@
 """Check stop approvals against the processes that are really running."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
 from ticketing.raft.core import Raft
 from ticketing.raft.types import Configuration, Member
-
-if TYPE_CHECKING:
-    from tests.sim.process import Process
+lazy from tests.sim.process import Process
 
 ALIVE_NS = 1_021 * MS
 """A voter counts as alive for a second, on a clock that may be 2 % wrong."""

@@ -1,14 +1,11 @@
 """The record of one call of an application."""
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from tests.sim.history import calls
 from tests.sim.world import S
 from ticketing import Ticket
-
-if TYPE_CHECKING:
-    from tests.sim.library.application import Application
+lazy from tests.sim.library.application import Application
 
 Signature = tuple[tuple[bytes, ...], int, int]
 """The keys, limit and lease. They show which call a frame belongs to, so a process's open calls must differ in them."""

@@ -2,14 +2,11 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from tests.sim.faults import Faults
 from tests.sim.world import MS, S
-
-if TYPE_CHECKING:
-    from tests.sim.library.application import Application
-    from tests.sim.library.scenario import LibraryScenario
+lazy from tests.sim.library.application import Application
+lazy from tests.sim.library.scenario import LibraryScenario
 
 PAUSES_MS = (20, 300, 700, 700, 1500, 1500, 2500, 4500, 11_000)
 SUSPENSIONS_MS = (1500, 2500, 4500, 6000)

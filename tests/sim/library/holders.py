@@ -1,14 +1,10 @@
 """Check what the holders believe against true time and the leader's table."""
 
-from typing import TYPE_CHECKING
-
 from tests.sim.world import MS, S, Violation
 from ticketing import Ticket
-
-if TYPE_CHECKING:
-    from tests.sim.library.application import Application
-    from tests.sim.library.calls import Call
-    from tests.sim.library.scenario import LibraryScenario
+lazy from tests.sim.library.application import Application
+lazy from tests.sim.library.calls import Call
+lazy from tests.sim.library.scenario import LibraryScenario
 
 STOPS_WITHIN_NS = 300 * MS
 """How long work may go on after its lease is lost, if it has asked to be cancelled then."""

@@ -6,14 +6,11 @@ import math
 import os
 import selectors
 import socket
-from typing import TYPE_CHECKING
 
 from tests.sim.library.private_names import keys_of
 from tests.sim.library.threads import Thread, current_thread, system_call
-
-if TYPE_CHECKING:
-    from tests.sim.library.wire import Wire
-    from tests.sim.network import End
+lazy from tests.sim.library.wire import Wire
+lazy from tests.sim.network import End
 
 FIRST_DESCRIPTOR = 3
 

@@ -7,15 +7,12 @@ switch to a thread, and it switches only back to them.
 import math
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from greenlet import getcurrent, greenlet
 
 from tests.sim.library.private_names import outside_the_running_loop
 from tests.sim.world import PPB, S
-
-if TYPE_CHECKING:
-    from tests.sim.library.host import Host
+lazy from tests.sim.library.host import Host
 
 SWITCH_NS = 2_000
 """The shortest time until a thread that can run does."""

@@ -9,14 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from tests.sim.world import MS, S, World
 from ticketing.protocol import frames
-
-if TYPE_CHECKING:
-    from tests.sim.library.calls import Call, Signature
-    from tests.sim.library.wire import Wire
+lazy from tests.sim.library.calls import Call, Signature
+lazy from tests.sim.library.wire import Wire
 
 BOUND_NS = 6 * S
 THREADS_NS = 100 * MS

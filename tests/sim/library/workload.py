@@ -7,16 +7,13 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 from tests.sim.library.calls import Call
 from tests.sim.world import MS, S
 from ticketing import BrokerClosed, LeaseLost, Lock, LockTimeout, Ticket, TicketError
 from ticketing.protocol.fields import SHARED
-
-if TYPE_CHECKING:
-    from tests.sim.library.application import Application
-    from tests.sim.library.scenario import LibraryScenario
+lazy from tests.sim.library.application import Application
+lazy from tests.sim.library.scenario import LibraryScenario
 
 KEYS = ("app/a", "app/b", "app/c", "app/d", "app/e", "app/f")
 SEMAPHORE = "app/permits"
