@@ -7,7 +7,7 @@ Links deliver in order, and a cut loses the frames in flight.
 from collections import deque
 from random import Random
 
-from ticketing import features
+from ticketing.node import incarnation as features
 from ticketing.node.bootstrap.messages import BootstrapMessage, decode_bootstrap, encode_bootstrap
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.state import BootstrapOutput

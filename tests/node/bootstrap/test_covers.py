@@ -4,7 +4,7 @@ import pytest
 
 from tests.node.bootstrap.steps import acquire, configure, grant_many, started
 from tests.node.fake_shell import OWNER, VirtualCluster
-from ticketing import features
+from ticketing.node import incarnation as features
 from ticketing.node.bootstrap.covers import CoverAck, OwnCover
 from ticketing.node.bootstrap.records import TOKENS_RESERVED
 from ticketing.node.leader.covers import CLOSED_NS, TermCovers, common_roster

@@ -8,7 +8,7 @@ from tests.node.bootstrap.model import START_WALL_MS
 from tests.node.bootstrap.steps import started
 from tests.node.fake_shell import VirtualCluster
 from tests.node.steps import moved
-from ticketing import features
+from ticketing.node import incarnation as features
 from ticketing.node.bootstrap.messages import Formed
 from ticketing.node.bootstrap.participant import Bootstrap
 from ticketing.node.bootstrap.records import TOKENS_RESERVED

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.node.bootstrap.lone_node import COVER, STATE, LoneNode, offer_of, peer
-from ticketing import features
+from ticketing.node import incarnation as features
 from ticketing.node.bootstrap.majority import OFFER_VALID_NS, SILENCE_MIN_NS, Offers, plan_recovery
 from ticketing.units import SECOND
 

@@ -5,7 +5,7 @@ from itertools import combinations
 import msgspec
 
 from tests.sim.world import S, Violation
-from ticketing import features
+from ticketing.node import incarnation as features
 from ticketing.node.state.initial import TOKEN_MARGIN
 from ticketing.node.state_files import FLOOR
 

@@ -9,7 +9,7 @@ DRIVER = "ticketing/node/bootstrap/driver.py"
 HAZARD_OF = {
     Mutant(
         "emptied-directory-keeps-its-id",
-        "ticketing/features.py",
+        "ticketing/node/incarnation.py",
         "directory or incarnation >> _DIRECTORY_SHIFT or 1",
         "1",
         "an emptied directory passes for its predecessor",
