@@ -23,8 +23,8 @@ from tests.support.cluster import COMMAND, Cluster, environment
 from ticketing.config.edit import set_values
 from ticketing.locks.table.record import Ended, WeightedRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.draft import Draft, draft_of
-from ticketing.node.admin.recorder import Batch
+from ticketing.node.management.draft import Draft, draft_of
+from ticketing.node.management.recorder import Batch
 from ticketing.reports.models import NOT_SEARCHED
 from ticketing.server.history import blocks
 from ticketing.server.history.blocks import SPAN_TOKENS

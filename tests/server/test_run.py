@@ -24,8 +24,8 @@ import pytest
 from tests.server.scripted import ScriptedNode, settings_for
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.node.admin.commands import Commands
-from ticketing.node.admin.queries import Queries
+from ticketing.node.management.commands import Commands
+from ticketing.node.management.queries import Queries
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.local.cluster import free_ports
 from ticketing.protocol.fields import split_address

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from tests.cli.inspect.virtual_admin import VirtualAdmin
-from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER
+from tests.node.management.scans import finish
 from tests.support.terminal import on_terminal
 from tests.tui.harness import run_dashboard
-from ticketing.node.admin import waiter_search
-from ticketing.node.admin.waiter_search import WaiterSelection
+from ticketing.node.management import waiter_search
+from ticketing.node.management.waiter_search import WaiterSelection
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
 from ticketing.units import MS, SECOND

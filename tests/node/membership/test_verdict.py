@@ -1,4 +1,4 @@
-"""The prediction itself. `tests/node/admin/test_redundancy.py` and `tests/sim/verdict.py` test it on whole nodes."""
+"""The prediction itself. `tests/node/management/test_redundancy.py` and `tests/sim/verdict.py` test it on whole nodes."""
 
 import pytest
 

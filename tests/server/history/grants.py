@@ -9,8 +9,8 @@ from types import SimpleNamespace
 from tests.server.history.random_history import START_MS, searched
 from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, Cause
+from ticketing.node.management.history import Search
+from ticketing.node.management.recorder import RELEASED, REVOKED, Batch, Cause
 from ticketing.server.history import store as store_module
 
 FIRST_TOKEN = 1 << 51

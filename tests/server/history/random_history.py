@@ -14,8 +14,8 @@ import msgspec
 
 from ticketing.locks.table.record import Ended, GroupRecord, LockRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.history import HistoryQueries, Search
-from ticketing.node.admin.recorder import Batch, Cause
+from ticketing.node.management.history import HistoryQueries, Search
+from ticketing.node.management.recorder import Batch, Cause
 from ticketing.protocol.fields import SHARED
 from ticketing.server.history import store as store_module
 from ticketing.server.settings import HistorySettings

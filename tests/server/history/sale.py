@@ -8,7 +8,7 @@ from random import Random
 
 from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.recorder import Batch
+from ticketing.node.management.recorder import Batch
 from ticketing.server.history.store import HistoryStore
 from ticketing.server.settings import HistorySettings
 

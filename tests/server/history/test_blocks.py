@@ -12,8 +12,8 @@ from tests.server.history.grants import at, batch_of, found, grant, release, wri
 from tests.server.history.random_history import exported
 from tests.support.history_entries import entries_of
 from tests.support.sampling import sample
-from ticketing.node.admin import recorder
-from ticketing.node.admin.recorder import HELD, RELEASED
+from ticketing.node.management import recorder
+from ticketing.node.management.recorder import HELD, RELEASED
 from ticketing.raft.types import MIB
 from ticketing.server.history import block_table
 from ticketing.server.history.blocks import PARTS, SPAN_TOKENS

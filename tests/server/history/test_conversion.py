@@ -22,8 +22,8 @@ from tests.server.history.random_history import END_MS, SECONDS, answers, export
 from tests.support.cluster import checkout
 from tests.support.releases import LAST_VERSION, RELEASES
 from tests.support.sampling import sample
-from ticketing.node.admin.history import Search
-from ticketing.node.admin.recorder import RELEASED, GrantRow
+from ticketing.node.management.history import Search
+from ticketing.node.management.recorder import RELEASED, GrantRow
 from ticketing.raft.types import MIB
 from ticketing.server.history import store as store_module
 from ticketing.server.history.connection import Connection

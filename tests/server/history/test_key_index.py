@@ -14,7 +14,7 @@ from tests.server.history.random_history import END_MS, exported
 from tests.support.releases import RELEASES
 from ticketing.admin.usage.reading import uses_of
 from ticketing.locks.table.record import WeightedRecord
-from ticketing.node.admin.history import Search
+from ticketing.node.management.history import Search
 from ticketing.raft.types import MIB
 from ticketing.reports.models import UsagePage
 from ticketing.server.history import block_table, blocks, database, key_index, key_usage

@@ -16,7 +16,7 @@ from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
 from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
-from ticketing.node.admin.recorder import RELEASED, REVOKED, Batch, rows_of, running_entry
+from ticketing.node.management.recorder import RELEASED, REVOKED, Batch, rows_of, running_entry
 from ticketing.raft.types import MIB
 from ticketing.reports.models import mentions
 from ticketing.server.history import worker

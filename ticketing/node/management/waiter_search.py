@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from ticketing.locks.manager.queues.key_lists import queue_from
 from ticketing.locks.manager.records import Waiter
-from ticketing.node.admin.preconditions import require_leader, require_same_term
-from ticketing.node.admin.scans import SLICE, Scan
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.preconditions import require_leader, require_same_term
+from ticketing.node.management.scans import SLICE, Scan
 from ticketing.node.state.local import LocalProcess
 from ticketing.reports.models import is_named, mentions
 

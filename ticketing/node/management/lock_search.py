@@ -19,10 +19,10 @@ from typing import NamedTuple
 
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.later_pages import LaterPages
-from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
-from ticketing.node.admin.scans import SLICE, Scan, grant_slices
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.later_pages import LaterPages
+from ticketing.node.management.preconditions import require_leader, require_member, require_same_term
+from ticketing.node.management.scans import SLICE, Scan, grant_slices
 from ticketing.node.state.local import LocalProcess
 from ticketing.reports.models import is_named
 

@@ -4,8 +4,8 @@ from collections.abc import Generator
 
 from ticketing.locks.table.index import TokenCursor
 from ticketing.locks.table.record import LockRecord
-from ticketing.node.admin.preconditions import require_member
 from ticketing.node.errors import CannotError
+from ticketing.node.management.preconditions import require_member
 from ticketing.node.state.local import LocalProcess
 
 SLICE = 2_048

@@ -12,13 +12,13 @@ from msgspec import UNSET
 from ticketing.locks.commands import ChangeOwner, Revoke
 from ticketing.locks.manager.leader_changes.step_down import LOST
 from ticketing.locks.table.table import NO_EFFECT, LockTable
-from ticketing.node.admin.preconditions import require_leader, require_member
-from ticketing.node.admin.queries import describe_announced
-from ticketing.node.admin.status import as_json, describe_resize
 from ticketing.node.bootstrap.disk_faults import DiskFaults
 from ticketing.node.errors import CannotError, Refused
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.preconditions import require_leader, require_member
+from ticketing.node.management.queries import describe_announced
+from ticketing.node.management.status import as_json, describe_resize
 from ticketing.node.membership import resize
 from ticketing.node.membership.actions import ProposeChange
 from ticketing.node.membership.coordinator import Announced, Coordinator

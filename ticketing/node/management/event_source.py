@@ -5,12 +5,12 @@ The source polls existing state a few times a second, so it adds nothing to the 
 
 from collections import Counter
 
-from ticketing.node.admin.peer_log import PeerLog
-from ticketing.node.admin.status import StatusReporter, as_json, describe_replacement
 from ticketing.node.clients import Clients
 from ticketing.node.clock.gate import SOURCE_PENDING, ClockGate, read_together
 from ticketing.node.events import EventLog
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.peer_log import PeerLog
+from ticketing.node.management.status import StatusReporter, as_json, describe_replacement
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.peers.links import Peers
 from ticketing.node.session import ClientSession

@@ -9,8 +9,8 @@ from collections import Counter
 from ticketing.locks.manager.stats import LockStats
 from ticketing.locks.table.record import Ended
 from ticketing.locks.table.table import LockTable, Revocation
-from ticketing.node.admin.recorder import Cause, Recorder
 from ticketing.node.events import EventLog
+from ticketing.node.management.recorder import Cause, Recorder
 from ticketing.node.shell import Shell
 from ticketing.units import MS, SECOND
 

@@ -6,16 +6,16 @@ import tracemalloc
 
 import pytest
 
-from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, VirtualCluster
+from tests.node.management.scans import finish
 from tests.support.history_entries import entries_of
 from ticketing.admin.client import Reply
 from ticketing.admin.history import merged_history
 from ticketing.locks.commands import ChangeOwner
 from ticketing.locks.table.record import Ended, GroupRecord, LockRecord
-from ticketing.node.admin import activity, recorder
-from ticketing.node.admin.activity import KeyTotals
-from ticketing.node.admin.history import Search, Stored
+from ticketing.node.management import activity, recorder
+from ticketing.node.management.activity import KeyTotals
+from ticketing.node.management.history import Search, Stored
 from ticketing.protocol import frames
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.scan import Scan

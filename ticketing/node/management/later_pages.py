@@ -18,7 +18,7 @@ from heapq import heappop, heappush
 from ticketing.locks.table.index import HeldKeys, TokenCursor
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.scans import SLICE, Scan
+from ticketing.node.management.scans import SLICE, Scan
 
 KEPT_MAX = 4
 """Further concurrent listings scan the table for each page."""

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from tests.node.admin.scans import finish
 from tests.node.fake_shell import OWNER, START_WALL_NS, Machine, VirtualCluster, formed
-from ticketing.node.admin.lock_search import Selection
-from ticketing.node.admin.status import as_json
+from tests.node.management.scans import finish
 from ticketing.node.errors import CannotError
+from ticketing.node.management.lock_search import Selection
+from ticketing.node.management.status import as_json
 from ticketing.protocol import frames
 from ticketing.units import MS, SECOND
 
@@ -70,7 +70,7 @@ def test_pages_cover_each_matching_key_once() -> None:
 
 
 def test_listing_restarts_after_a_snapshot(monkeypatch) -> None:
-    monkeypatch.setattr("ticketing.node.admin.lock_search.SLICE", 1)
+    monkeypatch.setattr("ticketing.node.management.lock_search.SLICE", 1)
     cluster = formed()
     hold(cluster, [b"k", b"l"])
     node = cluster.leader.up
@@ -326,7 +326,7 @@ def test_filter_can_match_holders() -> None:
 
 
 def test_listing_by_holder_drops_a_key_that_is_handed_over_meanwhile(monkeypatch) -> None:
-    monkeypatch.setattr("ticketing.node.admin.lock_search.SLICE", 1)
+    monkeypatch.setattr("ticketing.node.management.lock_search.SLICE", 1)
     cluster = formed()
     hold(cluster, [b"passes"], lease=1)
     hold(cluster, [b"stays"])

@@ -14,9 +14,10 @@ import msgspec
 
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import split_label
-from ticketing.node.admin.activity import Activity
-from ticketing.node.admin.preconditions import require_leader, require_member
-from ticketing.node.admin.recorder import (
+from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.activity import Activity
+from ticketing.node.management.preconditions import require_leader, require_member
+from ticketing.node.management.recorder import (
     HELD,
     KIND_OF,
     Batch,
@@ -25,9 +26,8 @@ from ticketing.node.admin.recorder import (
     rows_of,
     running_entry,
 )
-from ticketing.node.admin.scans import SLICE, Scan, grant_slices
-from ticketing.node.admin.status import as_json
-from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.scans import SLICE, Scan, grant_slices
+from ticketing.node.management.status import as_json
 from ticketing.node.shell import Shell
 from ticketing.node.state.local import LocalProcess
 from ticketing.reports import models, timeline

@@ -17,7 +17,7 @@ from ticketing.locks.manager.give_ups import EndedCalls
 from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.table.table import LockTable
 from ticketing.locks.token_names import split_label
-from ticketing.node.admin.draft import Draft, details_of, permit_limit
+from ticketing.node.management.draft import Draft, details_of, permit_limit
 from ticketing.node.shell import Shell
 from ticketing.protocol.fields import SHARED
 from ticketing.raft.types import MIB

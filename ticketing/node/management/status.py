@@ -13,9 +13,6 @@ from msgspec.structs import replace
 from ticketing.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.locks.table.table import LockTable
 from ticketing.node import incarnation as features
-from ticketing.node.admin.activity import KeyTotals
-from ticketing.node.admin.preconditions import contact
-from ticketing.node.admin.stuck_keys import stuck_key
 from ticketing.node.bootstrap.covers import all_keep_covers
 from ticketing.node.bootstrap.driver import BootstrapDriver
 from ticketing.node.bootstrap.journal import LeaseJournal
@@ -25,6 +22,9 @@ from ticketing.node.clock.gate import ClockGate, read_together
 from ticketing.node.clock.view import ClockView
 from ticketing.node.leader.state import gate_open
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.activity import KeyTotals
+from ticketing.node.management.preconditions import contact
+from ticketing.node.management.stuck_keys import stuck_key
 from ticketing.node.membership.coordinator import Coordinator
 from ticketing.node.membership.node_lists import NodeLists
 from ticketing.node.membership.rejoin import Rejoin

@@ -4,12 +4,12 @@ from random import Random
 
 import pytest
 
-from tests.node.admin.scans import finish
 from tests.node.fake_shell import formed
+from tests.node.management.scans import finish
 from tests.support.calls import recorded_calls
 from ticketing.locks.commands import ChangeOwner, Grant
-from ticketing.node.admin import later_pages
-from ticketing.node.admin.lock_search import Selection
+from ticketing.node.management import later_pages
+from ticketing.node.management.lock_search import Selection
 from ticketing.units import SECOND
 
 

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.token_names import split_label
-from ticketing.node.admin.preconditions import require_leader, require_same_term
-from ticketing.node.admin.scans import SLICE, Scan, grant_slices
-from ticketing.node.admin.status import as_json
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.preconditions import require_leader, require_same_term
+from ticketing.node.management.scans import SLICE, Scan, grant_slices
+from ticketing.node.management.status import as_json
 from ticketing.node.session import ClientSession
 from ticketing.node.state.local import LocalProcess
 from ticketing.reports.models import CLIENTS_MAX, Client, is_named

@@ -14,15 +14,21 @@ import msgspec
 from ticketing.locks.manager.views import WaiterView, view_of
 from ticketing.locks.table.record import LockRecord
 from ticketing.locks.table.semaphore import Semaphore
-from ticketing.node.admin.client_list import REMOTES_MAX, list_clients
-from ticketing.node.admin.event_source import EventSource
-from ticketing.node.admin.lock_search import LockSearch, Page, Selection, any_grant
-from ticketing.node.admin.preconditions import require_leader, require_member, require_same_term
-from ticketing.node.admin.scans import Scan
-from ticketing.node.admin.status import Statistics, StatusReporter, as_json, describe_nodes, describe_resize
-from ticketing.node.admin.waiter_search import WaiterSelection, longest_waiting
 from ticketing.node.clients import Clients
 from ticketing.node.leader.transitions import Leadership
+from ticketing.node.management.client_list import REMOTES_MAX, list_clients
+from ticketing.node.management.event_source import EventSource
+from ticketing.node.management.lock_search import LockSearch, Page, Selection, any_grant
+from ticketing.node.management.preconditions import require_leader, require_member, require_same_term
+from ticketing.node.management.scans import Scan
+from ticketing.node.management.status import (
+    Statistics,
+    StatusReporter,
+    as_json,
+    describe_nodes,
+    describe_resize,
+)
+from ticketing.node.management.waiter_search import WaiterSelection, longest_waiting
 from ticketing.node.membership.coordinator import Announced
 from ticketing.node.membership.replacement import ReplacementView
 from ticketing.node.shell import Shell

@@ -4,7 +4,7 @@ from collections import Counter
 
 from ticketing.locks.manager.manager import LockManager
 from ticketing.locks.table.table import LockTable
-from ticketing.node.admin.lock_search import any_grant
+from ticketing.node.management.lock_search import any_grant
 from ticketing.reports.models import StuckKey
 
 HELD_MS = 10_000
