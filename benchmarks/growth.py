@@ -24,7 +24,7 @@ from ticketing.admin.client import fetch_status
 from ticketing.admin.listing import fetch_locks
 from ticketing.protocol import frames
 from ticketing.reports.models import NodeStatus
-from ticketing.server.loop_stats import WINDOW_NS
+from ticketing.server.shell.loop_stats import WINDOW_NS
 from ticketing.units import MS, SECOND
 
 RATIO_MAX = 15

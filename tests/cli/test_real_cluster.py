@@ -15,7 +15,7 @@ from tests.support.cluster import free_client_port
 from tests.support.waiting import until_sync
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.local.processes import _detached, start_detached
-from ticketing.server.state_dir import running_pid
+from ticketing.server.shell.state_dir import running_pid
 
 pytestmark = pytest.mark.process
 

@@ -8,7 +8,7 @@ import pytest
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.directory.find import choose_node, node_files, search_path
 from ticketing.inputs.problems import ConfigError
-from ticketing.server.state_dir import StateLock
+from ticketing.server.shell.state_dir import StateLock
 
 
 @pytest.fixture

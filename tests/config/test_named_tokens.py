@@ -10,7 +10,7 @@ from ticketing.config.edit import replace_file, set_values
 from ticketing.config.load import load_node
 from ticketing.inputs.problems import ConfigError
 from ticketing.protocol.rights import Rights
-from ticketing.server.fingerprints import loaded_secrets
+from ticketing.server.shell.fingerprints import loaded_secrets
 
 SECRET = "the-secret-of-billing"
 BILLING = f"""\

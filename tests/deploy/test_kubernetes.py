@@ -19,7 +19,7 @@ from ticketing.deploy.files import render
 from ticketing.node.state.initial import permit_is_fresh
 from ticketing.operate.credentials.named import store
 from ticketing.protocol.rights import Rights
-from ticketing.server.state_dir import read_state
+from ticketing.server.shell.state_dir import read_state
 from ticketing.units import SECOND
 
 

@@ -11,7 +11,7 @@ from tests.gateway.support import gateway_process, queued
 from tests.support.certificates import make_authority
 from ticketing.gateway.settings import GatewayLimits
 from ticketing.protocol.fields import WAIT_MAX
-from ticketing.server.net.tls import server_context
+from ticketing.server.shell.net.tls import server_context
 
 pytestmark = pytest.mark.process
 each_balancer = pytest.mark.parametrize("name", FILES)

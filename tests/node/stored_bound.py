@@ -1,4 +1,4 @@
-"""The rule of `ticketing.server.state_dir.LeaseFile`, for disks that exist only in memory."""
+"""The rule of `ticketing.server.shell.state_dir.LeaseFile`, for disks that exist only in memory."""
 
 import json
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.tls_files import HOST, VALID, write_tls_files
 from ticketing.admin.trust import Trust
 from ticketing.client.options import tls
-from ticketing.server.net.tls import TlsStream, server_context
+from ticketing.server.shell.net.tls import TlsStream, server_context
 
 LOGGER = logging.getLogger(__name__)
 REFUSED = {

@@ -18,10 +18,10 @@ from tests.support.certificates import Authority
 from tests.support.legacy_client import TOKEN, Client
 from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings, NodeSpec
-from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
-from ticketing.server.settings import ServerSettings, TlsFiles
-from ticketing.server.state_dir import read_state
+from ticketing.server.shell.log import Log
+from ticketing.server.shell.settings import ServerSettings, TlsFiles
+from ticketing.server.shell.state_dir import read_state
 
 Run = Callable[[Any], Any]
 

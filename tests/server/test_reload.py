@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tests.server.scripted import scripted_server
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
-from ticketing.server.state_dir import StateLock
+from ticketing.server.shell.state_dir import StateLock
 
 
 def test_a_member_refuses_the_files_of_a_standalone_node(on_loop, tmp_path, monkeypatch):

@@ -16,7 +16,7 @@ from tests.support.standalone import standalone
 from tests.support.tls_files import CA, CA_USAGE, issue, pem
 from ticketing.certificates import NodeCertificate
 from ticketing.server import service
-from ticketing.server.settings import TlsFiles
+from ticketing.server.shell.settings import TlsFiles
 
 HOST = "127.0.0.1"
 ROOT = issue("root", None, CA, CA_USAGE)
@@ -185,7 +185,7 @@ async def test_files_that_change_during_a_reload_are_checked_again(tmp_path, mon
                 (tmp_path / "node.crt").write_bytes(drafts.pop())
             return checked
 
-        monkeypatch.setattr("ticketing.server.net.tls.NodeCertificate", read_then_lose_the_chain)
+        monkeypatch.setattr("ticketing.server.shell.net.tls.NodeCertificate", read_then_lose_the_chain)
         assert "intermediate" in await node.service.reload()
         assert await presented(node) == old[0]
 

@@ -29,12 +29,12 @@ from ticketing.node.management.queries import Queries
 from ticketing.node.settings import NodeSpec
 from ticketing.operate.local.cluster import free_ports
 from ticketing.protocol.fields import split_address
-from ticketing.server.exception_handler import ExceptionHandler, is_fatal
-from ticketing.server.log import Log
 from ticketing.server.run import StartError, check_exposure, raise_descriptor_limit, run_node
 from ticketing.server.service import Listeners, Service
-from ticketing.server.settings import TlsFiles
-from ticketing.server.state_dir import running_pid
+from ticketing.server.shell.exception_handler import ExceptionHandler, is_fatal
+from ticketing.server.shell.log import Log
+from ticketing.server.shell.settings import TlsFiles
+from ticketing.server.shell.state_dir import running_pid
 
 PROGRAM = """
 import os, pathlib, sys
@@ -431,8 +431,8 @@ def test_a_lack_of_memory_is_fatal_unless_its_traceback_shows_the_admin_api(modu
 
 EXHAUST_MEMORY = """
 import resource, sys
-from ticketing.server.exception_handler import ExceptionHandler
-from ticketing.server.log import Log
+from ticketing.server.shell.exception_handler import ExceptionHandler
+from ticketing.server.shell.log import Log
 
 def exhaust(report, error, sizes, kept=None):
     resource.setrlimit(resource.RLIMIT_AS, (size, size))

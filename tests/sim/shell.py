@@ -63,7 +63,7 @@ class Disk:
         """No new file fits. `leases.json` is written in place, so it still takes writes, and so do removals."""
 
     def lease_bound(self, now_ns: int) -> LeaseBound | None:
-        """Model `ticketing.server.state_dir.LeaseFile.read`."""
+        """Model `ticketing.server.shell.state_dir.LeaseFile.read`."""
         if LEASES not in self.files:
             return None
         bound, final, boots, written_ns, record = _decode_leases(self.files[LEASES])
@@ -74,7 +74,7 @@ class Disk:
         return bound.on_another_clock()
 
     def cover(self):
-        """Model `ticketing.server.state_dir.LeaseFile.cover`."""
+        """Model `ticketing.server.shell.state_dir.LeaseFile.cover`."""
         if LEASES not in self.files:
             return None
         bound, final, _, _, record = _decode_leases(self.files[LEASES])
@@ -88,7 +88,7 @@ class Disk:
         return (parts, boots == self.boots) if leases == self.files[LEASES] else None
 
     def void_saved(self, now_ns: int, *, resuming: bool, finish: bool = True) -> None:
-        """Model `ticketing.server.saved_file.SavedFile.void`, or only its first write."""
+        """Model `ticketing.server.shell.saved_file.SavedFile.void`, or only its first write."""
         if resuming:
             bound = msgspec.structs.replace(self.lease_bound(now_ns), exact_index=0)
             self.files[LEASES] = msgspec.msgpack.encode(
@@ -357,7 +357,7 @@ class SimShell:
         self._writes.clear()
 
     def _check_space(self, *, again: bool = False) -> None:
-        """Model `ticketing.server.disk.DiskWriter.check_space`."""
+        """Model `ticketing.server.shell.disk.DiskWriter.check_space`."""
         if self.disk.full and self.process.alive and (again or not self._found_full):
             self.world.after(SPACE_AGAIN_NS, lambda: self._check_space(again=True))
         self._found_full = self.disk.full

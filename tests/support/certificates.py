@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ticketing.server.settings import TlsFiles
+from ticketing.server.shell.settings import TlsFiles
 
 CA_USAGE = x509.KeyUsage(
     *[False] * 5, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False

@@ -10,7 +10,7 @@ import pytest
 from tests.support.cli_process import alive
 from tests.support.waiting import until_sync
 from ticketing import Unavailable
-from ticketing.server.state_dir import running_pid
+from ticketing.server.shell.state_dir import running_pid
 from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process

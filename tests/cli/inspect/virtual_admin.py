@@ -12,11 +12,11 @@ from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
 from ticketing.reports.models import ProcessStatus
 from ticketing.server.admin import AdminServer
-from ticketing.server.exception_handler import ExceptionHandler
 from ticketing.server.history.worker import HistoryWorker
-from ticketing.server.log import Log
-from ticketing.server.net.listener import bind_all, port_of
-from ticketing.server.settings import HistorySettings, ServerSettings
+from ticketing.server.shell.exception_handler import ExceptionHandler
+from ticketing.server.shell.log import Log
+from ticketing.server.shell.net.listener import bind_all, port_of
+from ticketing.server.shell.settings import HistorySettings, ServerSettings
 from ticketing.units import MS
 
 ADMIN, VIEWER = "an-admin-token-of-the-tests", "a-read-only-token-of-the-tests"

@@ -12,7 +12,7 @@ from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.directory.records import PendingReplacement
 from ticketing.operate.local import startup
 from ticketing.operate.local.nodes import LocalNodes
-from ticketing.server.state_dir import StateLock
+from ticketing.server.shell.state_dir import StateLock
 
 PROCESS = {"pid": os.getpid()}
 

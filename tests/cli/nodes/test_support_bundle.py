@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cli_in_process import exported_secret, run
 from ticketing import TicketBroker, __version__
-from ticketing.server.fingerprints import fingerprint
+from ticketing.server.shell.fingerprints import fingerprint
 
 pytestmark = pytest.mark.process
 COMMON = {"versions.json", "missing.json", "status.json", "doctor.json", "settings.json"}

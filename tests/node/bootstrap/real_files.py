@@ -8,7 +8,7 @@ from functools import partial
 from tests.node import fake_shell
 from ticketing.durable import write_atomically
 from ticketing.node.state_files import PERMIT
-from ticketing.server import state_dir
+from ticketing.server.shell import state_dir
 
 
 class Host(fake_shell.Machine):

@@ -24,7 +24,7 @@ from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.port_probe import Probe, probe
-from ticketing.server.net.tls import server_context
+from ticketing.server.shell.net.tls import server_context
 
 NOW_MS = 1_796_051_000_000
 

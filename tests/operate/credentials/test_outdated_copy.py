@@ -16,7 +16,7 @@ from ticketing.config.edit import set_values
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.credentials.survey import OUTDATED
-from ticketing.server.state_dir import StateLock
+from ticketing.server.shell.state_dir import StateLock
 
 pytestmark = pytest.mark.slow
 

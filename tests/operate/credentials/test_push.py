@@ -7,7 +7,7 @@ import pytest
 from tests.operate.credentials.hosts import NODES
 from tests.support.tls_files import write_tls_files
 from ticketing.config.edit import set_values
-from ticketing.server.state_dir import StateLock
+from ticketing.server.shell.state_dir import StateLock
 
 
 @pytest.fixture

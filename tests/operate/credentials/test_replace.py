@@ -21,7 +21,7 @@ from ticketing.config.replacement import (
     unfinished_replacements,
 )
 from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.server.state_dir import StateLock, read_state
+from ticketing.server.shell.state_dir import StateLock, read_state
 
 REPLACE = "node replace --node 2 --yes"
 MODULE = "ticketing.operate.membership"

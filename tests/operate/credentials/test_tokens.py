@@ -10,7 +10,7 @@ from ticketing.config.credentials.secret_files import KINDS
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
 from ticketing.inputs.client_file import read_client_file
-from ticketing.server.fingerprints import fingerprint
+from ticketing.server.shell.fingerprints import fingerprint
 
 NODE_1 = "--dir ticketing-cluster/node-1"
 

@@ -13,7 +13,7 @@ import pytest
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.operate.diagnostics.checks import unfinished_operations
-from ticketing.server.state_dir import StateLock
+from ticketing.server.shell.state_dir import StateLock
 
 pytestmark = pytest.mark.slow
 

@@ -19,9 +19,9 @@ from ticketing.node.errors import CannotError
 from ticketing.node.membership.rejoin import START_AGAIN
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import ClientHandshake
-from ticketing.server import chrony
 from ticketing.server.admin.messages import error_response
-from ticketing.server.settings import changed_keys
+from ticketing.server.shell import chrony
+from ticketing.server.shell.settings import changed_keys
 from ticketing.units import MS, SECOND
 
 HOSTS = ("a", "b", "c")

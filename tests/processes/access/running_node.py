@@ -9,9 +9,9 @@ from ticketing.node.node import Node
 from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
-from ticketing.server.log import Log
 from ticketing.server.service import Listeners, Service
-from ticketing.server.settings import ServerSettings, ShellLimits
+from ticketing.server.shell.log import Log
+from ticketing.server.shell.settings import ServerSettings, ShellLimits
 
 NAMED = {
     "named": Rights("named"),

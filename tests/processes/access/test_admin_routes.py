@@ -13,7 +13,7 @@ from tests.support.raw_http import TOKEN, EventReader, request
 from tests.support.standalone import standalone
 from ticketing.node.clients.token_list import TokenList, TokenReport, encode_report, secret_id
 from ticketing.protocol.rights import Rights
-from ticketing.server.fingerprints import fingerprint
+from ticketing.server.shell.fingerprints import fingerprint
 
 TOKENS = {
     "admin": TOKEN,

@@ -10,7 +10,7 @@ from tests.support.sampling import sample
 from tests.support.waiting import until, until_async
 from ticketing import TicketBroker
 from ticketing.clock import elapsed_ns
-from ticketing.server.state_dir import LeaseFile
+from ticketing.server.shell.state_dir import LeaseFile
 from ticketing.units import SECOND
 
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from types import TracebackType
 
 from ticketing.protocol.fields import split_address
-from ticketing.server.net.tls import TlsStream
+from ticketing.server.shell.net.tls import TlsStream
 
 SOURCES = tuple(f"127.0.0.{number}" for number in range(2, 9))
 """Source addresses other than the bystander's 127.0.0.1."""

@@ -15,7 +15,7 @@ from tests.processes.hostile.connections import (
     for_seconds,
 )
 from ticketing.protocol.fields import split_address
-from ticketing.server.net.tls import TlsStream
+from ticketing.server.shell.net.tls import TlsStream
 
 
 def client_hello(target: Target) -> bytes:

@@ -22,7 +22,7 @@ from tests.support.new_user import (
     follow_the_readme,
     public_python,
 )
-from ticketing.server.state_dir import running_pid
+from ticketing.server.shell.state_dir import running_pid
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

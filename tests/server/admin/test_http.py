@@ -21,7 +21,7 @@ from ticketing.reports.models import NodeStatus
 from ticketing.server.admin import app as app_module
 from ticketing.server.admin import connections as connections_module
 from ticketing.server.admin import messages
-from ticketing.server.fingerprints import fingerprint
+from ticketing.server.shell.fingerprints import fingerprint
 
 Run = Callable[[Any], Any]
 BEARER = f"Authorization: Bearer {TOKEN}\r\n"

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from ticketing.server.history.store import HistoryStore
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from ticketing.node.management.history import HistoryQueries, Search
 from ticketing.node.management.recorder import Batch, Cause
 from ticketing.protocol.fields import SHARED
 from ticketing.server.history import store as store_module
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 START_MS, FIRST_TOKEN = 1_800_000_000_000, 1 << 50
 SECONDS = 40

@@ -10,7 +10,7 @@ from ticketing.locks.table.record import Ended, LockRecord
 from ticketing.locks.token_names import holder_label
 from ticketing.node.management.recorder import Batch
 from ticketing.server.history.store import HistoryStore
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 START_MS, FIRST_TOKEN = 1_800_000_000_000, 1 << 50
 NAMES = [f"checkout shop-7d9c5b6f4-{Random(n).randrange(1 << 20):05x} {400_000 + 37 * n}" for n in range(40)]

@@ -20,7 +20,7 @@ from ticketing.server.history.blocks import PARTS, SPAN_TOKENS
 from ticketing.server.history.connection import Connection
 from ticketing.server.history.files import DAMAGED_FILE
 from ticketing.server.history.store import HistoryError
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 
 def stored_blocks(store):

@@ -31,7 +31,7 @@ from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER, OLD_FILE
 from ticketing.server.history.format1 import migration
 from ticketing.server.history.store import HistoryStore
 from ticketing.server.history.worker import HistoryWorker
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("commit", ["3d251aa9"], ids=["1.9.0"])]
 

@@ -20,7 +20,7 @@ from ticketing.reports.models import UsagePage
 from ticketing.server.history import block_table, blocks, database, key_index, key_usage
 from ticketing.server.history.selection import use_of
 from ticketing.server.history.store import HistoryStore
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ from itertools import islice
 import pytest
 
 from tests.server.history.sale import batches
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 
 GRANTS = 20_000
 

@@ -22,7 +22,7 @@ from ticketing.reports.models import mentions
 from ticketing.server.history import worker
 from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER
 from ticketing.server.history.store import HistoryError, HistoryStore
-from ticketing.server.settings import HistorySettings
+from ticketing.server.shell.settings import HistorySettings
 from ticketing.units import MS, SECOND
 
 
@@ -282,7 +282,7 @@ async def test_history_yields_a_full_disk_only_when_a_state_file_needs_it(tmp_pa
             if any((tmp_path / FOLDER).iterdir()):
                 raise OSError("No space left on device")
 
-        monkeypatch.setattr("ticketing.server.shell.write_atomically", write_unless_full)
+        monkeypatch.setattr("ticketing.server.shell.shell.write_atomically", write_unless_full)
         stored = threading.Event()
         server.service.shell.store("record", b"", stored.set)
         await until(

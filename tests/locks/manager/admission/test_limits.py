@@ -15,7 +15,7 @@ from ticketing.locks.manager.output.proposals import CANCELS_PER_BATCH
 from ticketing.native import is_compiled
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
-from ticketing.server.settings import ShellLimits
+from ticketing.server.shell.settings import ShellLimits
 
 # --- bounds on waiting
 

@@ -20,7 +20,7 @@ from tests.support.cluster import (
 )
 from tests.support.fixtures import MakeCluster
 from tests.support.waiting import until_async
-from ticketing.server.state_dir import running_pid
+from ticketing.server.shell.state_dir import running_pid
 
 FAILURE = 1
 USAGE = 2
