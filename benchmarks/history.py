@@ -12,8 +12,8 @@ from pathlib import Path
 
 from tests.server.history.random_history import searched
 from tests.server.history.sale import FIRST_TOKEN, NAMES, batches
-from ticketing.node.management.history import Search
 from ticketing.server.history.store import HistoryStore
+from ticketing.server.node.management.history import Search
 from ticketing.server.shell.settings import HistorySettings
 
 ROUNDS = 3

@@ -18,9 +18,9 @@ from benchmarks.figure import Figure
 from benchmarks.rawclient import RawSession, connect, owner
 from benchmarks.systems.ours import Standalone, ThreeNodes
 from benchmarks.systems.processes import cpu_ns
-from ticketing.node.settings import NodeLimits
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply
+from ticketing.server.node.settings import NodeLimits
 from ticketing.server.run import raise_descriptor_limit
 
 PAGE = os.sysconf("SC_PAGE_SIZE")

@@ -21,15 +21,15 @@ from benchmarks.systems.processes import cpu_ns
 from tests.server.history.sale import FIRST_TOKEN, START_MS, batches
 from tests.support.cluster import COMMAND, Cluster, environment
 from ticketing.config.edit import set_values
-from ticketing.locks.table.record import Ended, WeightedRecord
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.draft import Draft, draft_of
-from ticketing.node.management.recorder import Batch
 from ticketing.reports.models import NOT_SEARCHED
 from ticketing.server.history import blocks
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.files import FILE, FOLDER
+from ticketing.server.locks.table.record import Ended, WeightedRecord
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.draft import Draft, draft_of
+from ticketing.server.node.management.recorder import Batch
 from ticketing.units import MS, SECOND
 
 KEY_GRANTS = 100_000

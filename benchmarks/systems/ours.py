@@ -19,7 +19,7 @@ from ticketing import TicketBroker
 from ticketing.admin.client import AdminAccess, fetch_statuses
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
-from ticketing.node.settings import NodeSpec
+from ticketing.server.node.settings import NodeSpec
 
 UNCONFIRMED = "`confirm_release=False`"
 NO_DIRECT = "`direct_connections=0`"

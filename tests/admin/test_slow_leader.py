@@ -6,8 +6,8 @@ from tests.support.response_times import LAYOUTS, measured
 from tests.support.statuses import replies
 from ticketing.admin.health import cluster_health
 from ticketing.admin.slow_leader import slow_leader_findings
-from ticketing.node.membership.fitness import LASTING_MS
 from ticketing.reports.models import NodeStatus, parse
+from ticketing.server.node.membership.fitness import LASTING_MS
 
 REMEDY = (
     "move the leadership with `ticketing node transfer-leader --to {}`;"

@@ -258,7 +258,7 @@ FORBIDDEN = (
     "uvloop",
     "rich",
     "ticketing.server.run",
-    "ticketing.node.node",
+    "ticketing.server.node.node",
 )
 
 
@@ -270,7 +270,7 @@ QUICK = (
     "http.client",
     "json",
     "ticketing.cli.app",
-    "ticketing.node",
+    "ticketing.server.node",
 )
 """Modules that take longer to import than a lock takes to acquire."""
 

@@ -20,7 +20,7 @@ from ticketing.config.ownership import give_all_to_owner, give_folder_to_owner, 
 from ticketing.config.replacement import adopt, prepare
 from ticketing.inputs.problems import ConfigError
 from ticketing.inputs.reader import read_toml
-from ticketing.node.settings import OperatorCommand
+from ticketing.server.node.settings import OperatorCommand
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="switching users needs root")
 

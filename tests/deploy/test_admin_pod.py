@@ -28,13 +28,13 @@ from ticketing.console.errors import CommandFailed
 from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
-from ticketing.node.settings import NodeList
 from ticketing.operate import upgrade
 from ticketing.operate.credentials import named
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
 from ticketing.reports.diagnosis import ClusterState, Diagnosis
+from ticketing.server.node.settings import NodeList
 
 pytestmark = pytest.mark.slow
 

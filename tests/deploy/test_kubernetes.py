@@ -16,9 +16,9 @@ from ticketing.config.edit import set_values
 from ticketing.config.load import load_node
 from ticketing.config.models import NamedToken
 from ticketing.deploy.files import render
-from ticketing.node.state.initial import permit_is_fresh
 from ticketing.operate.credentials.named import store
 from ticketing.protocol.rights import Rights
+from ticketing.server.node.state.initial import permit_is_fresh
 from ticketing.server.shell.state_dir import read_state
 from ticketing.units import SECOND
 

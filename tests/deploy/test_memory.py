@@ -6,11 +6,11 @@ import yaml
 
 from tests.deploy.generate import init, manifests, pod_hosts
 from tests.support.source_tree import PROJECT
-from ticketing.locks.commands import GrantAnyLimit
-from ticketing.locks.table.table import LockTable
-from ticketing.locks.token_names import holder_label
-from ticketing.node.settings import NodeLimits
-from ticketing.raft.types import MIB
+from ticketing.server.locks.commands import GrantAnyLimit
+from ticketing.server.locks.table.table import LockTable
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.settings import NodeLimits
+from ticketing.server.raft.types import MIB
 
 OTHER_BYTES = 900 * MIB
 ALLOCATOR_BYTES = 240

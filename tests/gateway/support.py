@@ -15,7 +15,7 @@ from tests.support.needs import missing
 from tests.support.waiting import eventually
 from ticketing.admin.client import call_all
 from ticketing.config.directory.create import make_cluster, write_cluster
-from ticketing.node.settings import NodeSpec
+from ticketing.server.node.settings import NodeSpec
 
 
 class Reply(NamedTuple):

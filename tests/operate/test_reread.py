@@ -7,9 +7,9 @@ import pytest
 from ticketing.cli.locking.connection import open_broker
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.inputs.client_file import ConnectionFlags
-from ticketing.node.settings import NodeSpec
 from ticketing.operate.lookup import client_settings
 from ticketing.operate.lookup.reread import current_access
+from ticketing.server.node.settings import NodeSpec
 
 OLD, NEW = "127.0.0.1:1001", "127.0.0.1:1002"
 

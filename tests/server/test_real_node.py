@@ -16,8 +16,8 @@ import pytest
 
 from tests.support.certificates import Authority
 from tests.support.legacy_client import TOKEN, Client
-from ticketing.node.node import Node
-from ticketing.node.settings import NodeSettings, NodeSpec
+from ticketing.server.node.node import Node
+from ticketing.server.node.settings import NodeSettings, NodeSpec
 from ticketing.server.service import Listeners, Service
 from ticketing.server.shell.log import Log
 from ticketing.server.shell.settings import ServerSettings, TlsFiles

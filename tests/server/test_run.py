@@ -24,11 +24,11 @@ import pytest
 from tests.server.scripted import ScriptedNode, settings_for
 from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.config.load import LoadedNode, load_node
-from ticketing.node.management.commands import Commands
-from ticketing.node.management.queries import Queries
-from ticketing.node.settings import NodeSpec
 from ticketing.operate.local.cluster import free_ports
 from ticketing.protocol.fields import split_address
+from ticketing.server.node.management.commands import Commands
+from ticketing.server.node.management.queries import Queries
+from ticketing.server.node.settings import NodeSpec
 from ticketing.server.run import StartError, check_exposure, raise_descriptor_limit, run_node
 from ticketing.server.service import Listeners, Service
 from ticketing.server.shell.exception_handler import ExceptionHandler, is_fatal

@@ -5,8 +5,8 @@ from tests.sim.history.calls import Call
 from tests.sim.large_waiter import send_a_large_call_into_a_stream
 from tests.sim.lost_clients import freeze_waiting_clients
 from tests.sim.world import MS, S, Violation
-from ticketing.node.leader.summaries import ReceivedSummary
 from ticketing.protocol.fields import SHARED
+from ticketing.server.node.leader.summaries import ReceivedSummary
 
 KEY = b"queue"
 PERMITS = 4

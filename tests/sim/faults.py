@@ -5,7 +5,7 @@ from collections.abc import Callable
 from tests.sim.quorum import majority
 from tests.sim.swarm import LONGEST_PAUSE_NS, RHO_PPB, SLEEPS_NS
 from tests.sim.world import MS, S
-from ticketing.node.state_files import PERMIT
+from ticketing.server.node.state_files import PERMIT
 lazy from tests.sim.process import Process
 lazy from tests.sim.scenario import Scenario
 

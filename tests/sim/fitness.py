@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from tests.sim.verdict import NOTICED_NS, VerdictScenario
 from tests.sim.world import MS, WALL_START_NS, S, Violation
-from ticketing.node.clients.token_sync import ROLLOUT_NS
 from ticketing.reports.audit import Code
+from ticketing.server.node.clients.token_sync import ROLLOUT_NS
 
 FIRST_SEED = 3 * 10**12
 TURN_NS = 6 * S

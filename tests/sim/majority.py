@@ -15,9 +15,9 @@ from tests.sim.restarts import check_quarantine
 from tests.sim.scenario import REMOVED, Scenario
 from tests.sim.swarm import Swarm
 from tests.sim.world import MS, S, Violation
-from ticketing.node.membership.rejoin import START_OVER
-from ticketing.node.membership.replacement import REQUEST_VALID_NS
-from ticketing.node.state_files import PERMIT, SAVED
+from ticketing.server.node.membership.rejoin import START_OVER
+from ticketing.server.node.membership.replacement import REQUEST_VALID_NS
+from ticketing.server.node.state_files import PERMIT, SAVED
 
 FIRST_SEED = 10**12
 BEYOND_LEASE_NS = 15 * S

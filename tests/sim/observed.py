@@ -2,14 +2,14 @@
 
 from typing import Protocol
 
-from tests.node.inspected import InspectedNode
+from tests.server.node.inspected import InspectedNode
 from tests.sim import resumes
 from tests.sim.shell import SimShell
-from ticketing.node.apply import Applier
-from ticketing.node.iteration import Iteration
-from ticketing.node.settings import NodeSettings
-from ticketing.raft.output import Output
-from ticketing.raft.types import Entry
+from ticketing.server.node.apply import Applier
+from ticketing.server.node.iteration import Iteration
+from ticketing.server.node.settings import NodeSettings
+from ticketing.server.raft.output import Output
+from ticketing.server.raft.types import Entry
 lazy from tests.sim.process import Process
 
 

@@ -4,8 +4,8 @@ from typing import Any
 
 from tests.sim.membership import Membership
 from tests.sim.world import MS, S, Violation
-from ticketing.node.errors import CannotError
-from ticketing.node.state_files import RECORD
+from ticketing.server.node.errors import CannotError
+from ticketing.server.node.state_files import RECORD
 lazy from tests.sim.faults import Faults
 lazy from tests.sim.process import Process
 lazy from tests.sim.scenario import Scenario

@@ -8,11 +8,11 @@ from tests.sim.observed import ObservedNode, Observer
 from tests.sim.shell import Disk, SimLink, SimShell
 from tests.sim.trace import show_frames
 from tests.sim.world import MS, Clock, S, World
-from ticketing.node.peers.framing import FrameDecoder
-from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings
-from ticketing.raft.election import Role
-from ticketing.raft.types import RaftSettings
+from ticketing.server.node.peers.framing import FrameDecoder
+from ticketing.server.node.session import ClientSession
+from ticketing.server.node.settings import NodeSettings
+from ticketing.server.raft.election import Role
+from ticketing.server.raft.types import RaftSettings
 
 DRAIN_NS = 1 * S
 CLOSING_NS = (MS, MS, 20 * MS, 1_200 * MS)

@@ -1,8 +1,8 @@
-"""An independent majority count, so that a bug in `ticketing.raft.quorum` cannot hide from the checks."""
+"""An independent majority count, so that a bug in `ticketing.server.raft.quorum` cannot hide from the checks."""
 
 from collections.abc import Callable
 
-from ticketing.raft.types import Configuration, Member
+from ticketing.server.raft.types import Configuration, Member
 
 
 def majority(counts: Callable[[Member], bool], *configurations: Configuration) -> bool:

@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from tests.node.stored_bound import belongs_to, cover_of
+from tests.server.node.stored_bound import belongs_to, cover_of
 from tests.sim.network import PIECE_NS, End, Network
 from tests.sim.world import MS, Clock, S, Violation, World
-from ticketing.node.clock import messages as clock_messages
-from ticketing.node.peers.framing import FrameDecoder, PeerKind
-from ticketing.node.peers.handshake import Refusal
-from ticketing.node.session import ClientSession
-from ticketing.node.shell import Link
-from ticketing.node.snapshots import stream as snapshots
-from ticketing.node.snapshots.manager import SNAPSHOT
-from ticketing.node.state_files import LEASES, RECORD, SAVED, LeaseBound
-from ticketing.raft.election import Role
+from ticketing.server.node.clock import messages as clock_messages
+from ticketing.server.node.peers.framing import FrameDecoder, PeerKind
+from ticketing.server.node.peers.handshake import Refusal
+from ticketing.server.node.session import ClientSession
+from ticketing.server.node.shell import Link
+from ticketing.server.node.snapshots import stream as snapshots
+from ticketing.server.node.snapshots.manager import SNAPSHOT
+from ticketing.server.node.state_files import LEASES, RECORD, SAVED, LeaseBound
+from ticketing.server.raft.election import Role
 lazy from tests.sim.process import Process
-lazy from ticketing.node.shell import Shell
+lazy from ticketing.server.node.shell import Shell
 
 SLOW_NS = 5 * S
 SPACE_AGAIN_NS = 2 * S

@@ -3,7 +3,7 @@
 from enum import Enum
 
 from tests.sim.world import MS, PPB, S, World
-from ticketing.raft.types import MIB
+from ticketing.server.raft.types import MIB
 
 RHO_PPB = PPB // 1000
 

@@ -1,21 +1,29 @@
-"""Format peer messages for the trace, one per line, as `tests/raft` does."""
+"""Format peer messages for the trace, one per line, as `tests/server/raft` does."""
 
 from collections.abc import Iterable, Iterator
 
-from tests.raft.formatting import show_message
-from ticketing.locks.codec import decode_commands
-from ticketing.locks.commands import Cancel, ChangeOwner, Extend, Grant, LockCommand, RaiseTokens, Revoke
-from ticketing.node.bootstrap.covers import decode_cover
-from ticketing.node.bootstrap.messages import decode_bootstrap
-from ticketing.node.bootstrap.recovery import decode_report
-from ticketing.node.clock import messages as clock_messages
-from ticketing.node.leader.summaries import decode_summary
-from ticketing.node.membership.messages import decode_membership, decode_stop
-from ticketing.node.peers.framing import PeerKind
-from ticketing.node.router.raft_inbox import DOMAIN_TAG_BYTES
-from ticketing.node.snapshots import stream as snapshots
-from ticketing.raft import messages
-from ticketing.raft.types import Member
+from tests.server.raft.formatting import show_message
+from ticketing.server.locks.codec import decode_commands
+from ticketing.server.locks.commands import (
+    Cancel,
+    ChangeOwner,
+    Extend,
+    Grant,
+    LockCommand,
+    RaiseTokens,
+    Revoke,
+)
+from ticketing.server.node.bootstrap.covers import decode_cover
+from ticketing.server.node.bootstrap.messages import decode_bootstrap
+from ticketing.server.node.bootstrap.recovery import decode_report
+from ticketing.server.node.clock import messages as clock_messages
+from ticketing.server.node.leader.summaries import decode_summary
+from ticketing.server.node.membership.messages import decode_membership, decode_stop
+from ticketing.server.node.peers.framing import PeerKind
+from ticketing.server.node.router.raft_inbox import DOMAIN_TAG_BYTES
+from ticketing.server.node.snapshots import stream as snapshots
+from ticketing.server.raft import messages
+from ticketing.server.raft.types import Member
 
 SHOWN = 400
 """The character limit per message."""

@@ -2,8 +2,8 @@
 
 import msgspec
 
-from ticketing.locks import codec
-from ticketing.locks.commands import Cancel, Extend, LockCommand
+from ticketing.server.locks import codec
+from ticketing.server.locks.commands import Cancel, Extend, LockCommand
 
 
 class ChangeOwner(msgspec.Struct, array_like=True, tag=1):

@@ -11,8 +11,8 @@ from tests.cli.inspect.virtual_admin import VIEWER, VirtualAdmin
 from tests.support.waiting import until
 from ticketing.admin.client import AdminClient
 from ticketing.admin.events import EventFeed
-from ticketing.node.events import EVENTS_MAX
 from ticketing.protocol import frames
+from ticketing.server.node.events import EVENTS_MAX
 from ticketing.units import MS, SECOND
 
 
@@ -86,7 +86,7 @@ async def test_a_pipe_gets_whole_lists_and_an_export_has_every_held_lock(cluster
     for module in ("reports.models", "admin.leader", "cli.commands.locks.options"):
         monkeypatch.setattr(f"ticketing.{module}.PAGE_MAX", 2)
     for module in ("history", "scans"):
-        monkeypatch.setattr(f"ticketing.node.management.{module}.SLICE", 4)
+        monkeypatch.setattr(f"ticketing.server.node.management.{module}.SLICE", 4)
     shards = [f"shard/{number}" for number in range(7)]
     for key in shards:
         cluster.ask(cluster.client(key), key)
@@ -129,7 +129,7 @@ async def test_search_for_a_moment_names_the_later_end(cluster):
 
 async def test_sorted_lists_search_beyond_the_head_of_their_order(cluster, monkeypatch):
     for name in ("lock_search.HEAD_MAX", "lock_search.SLICE", "scans.SLICE"):
-        monkeypatch.setattr(f"ticketing.node.management.{name}", 2)
+        monkeypatch.setattr(f"ticketing.server.node.management.{name}", 2)
     shop, billing = cluster.client("shop"), cluster.client("billing")
     for number in range(15):
         cluster.ask(shop, f"seat/{number % 5}")

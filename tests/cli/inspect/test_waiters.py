@@ -7,14 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from tests.cli.inspect.virtual_admin import VirtualAdmin
-from tests.node.fake_shell import OWNER
-from tests.node.management.scans import finish
+from tests.server.node.fake_shell import OWNER
+from tests.server.node.management.scans import finish
 from tests.support.terminal import on_terminal
 from tests.tui.harness import run_dashboard
-from ticketing.node.management import waiter_search
-from ticketing.node.management.waiter_search import WaiterSelection
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
+from ticketing.server.node.management import waiter_search
+from ticketing.server.node.management.waiter_search import WaiterSelection
 from ticketing.units import MS, SECOND
 
 OWNERS = itertools.count(OWNER)

@@ -5,7 +5,7 @@ import contextlib
 import io
 import itertools
 
-from tests.node.fake_shell import OWNER, VirtualCluster
+from tests.server.node.fake_shell import OWNER, VirtualCluster
 from tests.support.cli_in_process import run
 from ticketing.admin.client import AdminAccess
 from ticketing.protocol import frames

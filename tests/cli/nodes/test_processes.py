@@ -11,9 +11,9 @@ import pytest
 from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
 from ticketing.config.edit import set_values
 from ticketing.console.errors import CommandFailed
-from ticketing.node.settings import NodeSpec
 from ticketing.operate.local.cluster import free_ports
 from ticketing.operate.local.processes import _detached, node_pid, start_detached
+from ticketing.server.node.settings import NodeSpec
 
 
 def test_start_leaves_the_tls_warning_to_the_node(

@@ -17,7 +17,7 @@ from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
 from ticketing.config.replacement import unfinished_changes, unfinished_replacements
 from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.node.settings import NODES
+from ticketing.server.node.settings import NODES
 from ticketing.units import SECOND
 
 EVENTS_MAX = 2

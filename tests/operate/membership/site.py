@@ -20,7 +20,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from tests.node.fake_shell import FakeLink, Machine, World
+from tests.server.node.fake_shell import FakeLink, Machine, World
 from ticketing.admin.client import AdminClient, Reply
 from ticketing.admin.errors import AdminError
 from ticketing.cli.main import main
@@ -33,15 +33,15 @@ from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.layout import OPERATIONS_FILE
 from ticketing.inputs.lines import find_lines
-from ticketing.node.errors import CannotError
-from ticketing.node.membership.rejoin import FAILED, START_OVER
-from ticketing.node.settings import NODES
-from ticketing.node.state_files import PERMIT, REPLACE
 from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.remote.ssh import RemoteFiles
 from ticketing.server.admin.members import MemberRoutes
 from ticketing.server.admin.messages import error_response, json_response
 from ticketing.server.admin.status_json import status_json
+from ticketing.server.node.errors import CannotError
+from ticketing.server.node.membership.rejoin import FAILED, START_OVER
+from ticketing.server.node.settings import NODES
+from ticketing.server.node.state_files import PERMIT, REPLACE
 from ticketing.units import MS, SECOND
 
 CLOCK_STEP = 100

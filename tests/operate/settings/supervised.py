@@ -10,16 +10,16 @@ from unittest import mock
 
 import msgspec
 
-from tests.node.fake_shell import OWNER
 from tests.operate.membership.site import Host, Site
+from tests.server.node.fake_shell import OWNER
 from ticketing.admin.errors import AdminError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
-from ticketing.node.errors import CannotError
-from ticketing.node.membership.rejoin import START_AGAIN
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import ClientHandshake
 from ticketing.server.admin.messages import error_response
+from ticketing.server.node.errors import CannotError
+from ticketing.server.node.membership.rejoin import START_AGAIN
 from ticketing.server.shell import chrony
 from ticketing.server.shell.settings import changed_keys
 from ticketing.units import MS, SECOND

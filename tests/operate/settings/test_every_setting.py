@@ -19,7 +19,7 @@ from ticketing.config.load import load_node
 from ticketing.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.config.node_settings import restoring, settings_of
 from ticketing.inputs.problems import ConfigError
-from ticketing.node.state.initial import FIRST_TOKEN_MAX
+from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.units import SECOND
 
 pytestmark = pytest.mark.slow

@@ -5,10 +5,10 @@ import io
 import time
 
 from tests.support.wire import WireSession
-from ticketing.node.node import Node
-from ticketing.node.settings import NodeSettings, NodeSpec
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
+from ticketing.server.node.node import Node
+from ticketing.server.node.settings import NodeSettings, NodeSpec
 from ticketing.server.service import Listeners, Service
 from ticketing.server.shell.log import Log
 from ticketing.server.shell.settings import ServerSettings, ShellLimits

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from tests.support.legacy_client import TOKEN as CLIENT_TOKEN
 from tests.support.raw_http import TOKEN, EventReader, request
 from tests.support.standalone import standalone
-from ticketing.node.clients.token_list import TokenList, TokenReport, encode_report, secret_id
 from ticketing.protocol.rights import Rights
+from ticketing.server.node.clients.token_list import TokenList, TokenReport, encode_report, secret_id
 from ticketing.server.shell.fingerprints import fingerprint
 
 TOKENS = {

@@ -14,7 +14,7 @@ from tests.processes.chaos.machines import Machine
 from tests.processes.chaos.plan import Fault
 from tests.support.namespaces import CUT, RESET, lost
 from tests.support.waiting import until
-from ticketing.raft.quorum import majority
+from ticketing.server.raft.quorum import majority
 lazy from tests.processes.chaos.nemesis import Nemesis
 
 STOP_S = 120.0

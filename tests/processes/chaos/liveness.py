@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import combinations, pairwise
 from typing import NamedTuple
 
-from ticketing.raft import quorum
+from ticketing.server.raft import quorum
 
 
 def majority(

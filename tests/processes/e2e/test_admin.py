@@ -11,7 +11,7 @@ from tests.support.cluster import Cluster, NodeProcess
 from tests.support.fixtures import MakeCluster, OpenSession
 from tests.support.raw_http import EventReader, request, request_raw
 from tests.support.waiting import until_async
-from ticketing.node.state_files import REPLACE
+from ticketing.server.node.state_files import REPLACE
 
 
 async def get(node: NodeProcess, path: str) -> Any:

@@ -10,8 +10,9 @@ from tests.processes.hostile.client_port import HTTP, TLS_HELLO, close
 from tests.processes.hostile.connections import SOURCES, RawConnection, RawTlsConnection, dial_all, dribble
 from tests.processes.hostile.tls_input import client_hello, hellos
 from tests.support.cluster import wait_status
-from ticketing.node.peers.framing import HEADER, PeerKind, encode_frame
-from ticketing.node.peers.handshake import (
+from ticketing.releases import FINISHED
+from ticketing.server.node.peers.framing import HEADER, PeerKind, encode_frame
+from ticketing.server.node.peers.handshake import (
     DIALLER,
     NONCE_BYTES,
     LinkFailure,
@@ -19,9 +20,8 @@ from ticketing.node.peers.handshake import (
     LinkPeer,
     PeerHandshake,
 )
-from ticketing.node.peers.rollback_detection import Baseline, ReportedState
-from ticketing.raft import messages
-from ticketing.releases import FINISHED
+from ticketing.server.node.peers.rollback_detection import Baseline, ReportedState
+from ticketing.server.raft import messages
 
 REJOINED_S = 60.0
 

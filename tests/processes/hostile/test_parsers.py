@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.processes.hostile.mutation import mutate
 from tests.processes.hostile.parsers import EXAMPLES, PARSERS
-from ticketing.node.peers.framing import FrameDecoder, PeerKind, encode_frame
+from ticketing.server.node.peers.framing import FrameDecoder, PeerKind, encode_frame
 
 MUTATIONS = 60
 DEEP = (b"\x91" * 5_000, b"[" * 5_000, b'{"x":' * 3_000, b"\x81\xa1x" * 3_000, b"\x97\x05" + b"\x91" * 5_000)

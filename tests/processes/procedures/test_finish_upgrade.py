@@ -15,7 +15,7 @@ from tests.support.cluster import PROJECT, as_if_upgraded, run_ticketing, wait_s
 from tests.support.releases import LAST_RELEASE, RELEASES, restart
 from ticketing import TicketError
 from ticketing.config.edit import set_values
-from ticketing.node.peers.handshake import Refusal
+from ticketing.server.node.peers.handshake import Refusal
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

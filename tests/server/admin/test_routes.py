@@ -140,7 +140,7 @@ def test_repeated_announcement_reaches_the_node(on_loop, tmp_path, monkeypatch):
     """A node that leads for a second time has forgotten the first one."""
     announced = []
     monkeypatch.setattr(
-        "ticketing.node.management.commands.Commands.replace",
+        "ticketing.server.node.management.commands.Commands.replace",
         lambda _self, _name, *, command_id, **_: announced.append(command_id) or {},
     )
 

@@ -7,11 +7,11 @@ from random import Random
 from types import SimpleNamespace
 
 from tests.server.history.random_history import START_MS, searched
-from ticketing.locks.table.record import Ended, LockRecord
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.history import Search
-from ticketing.node.management.recorder import RELEASED, REVOKED, Batch, Cause
 from ticketing.server.history import store as store_module
+from ticketing.server.locks.table.record import Ended, LockRecord
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.history import Search
+from ticketing.server.node.management.recorder import RELEASED, REVOKED, Batch, Cause
 
 FIRST_TOKEN = 1 << 51
 

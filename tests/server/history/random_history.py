@@ -12,12 +12,12 @@ from types import SimpleNamespace
 
 import msgspec
 
-from ticketing.locks.table.record import Ended, GroupRecord, LockRecord
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.history import HistoryQueries, Search
-from ticketing.node.management.recorder import Batch, Cause
 from ticketing.protocol.fields import SHARED
 from ticketing.server.history import store as store_module
+from ticketing.server.locks.table.record import Ended, GroupRecord, LockRecord
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.history import HistoryQueries, Search
+from ticketing.server.node.management.recorder import Batch, Cause
 from ticketing.server.shell.settings import HistorySettings
 
 START_MS, FIRST_TOKEN = 1_800_000_000_000, 1 << 50

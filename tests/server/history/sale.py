@@ -6,10 +6,10 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-from ticketing.locks.table.record import Ended, LockRecord
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.recorder import Batch
 from ticketing.server.history.store import HistoryStore
+from ticketing.server.locks.table.record import Ended, LockRecord
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.recorder import Batch
 from ticketing.server.shell.settings import HistorySettings
 
 START_MS, FIRST_TOKEN = 1_800_000_000_000, 1 << 50

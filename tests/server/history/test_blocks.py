@@ -12,14 +12,14 @@ from tests.server.history.grants import at, batch_of, found, grant, release, wri
 from tests.server.history.random_history import exported
 from tests.support.history_entries import entries_of
 from tests.support.sampling import sample
-from ticketing.node.management import recorder
-from ticketing.node.management.recorder import HELD, RELEASED
-from ticketing.raft.types import MIB
 from ticketing.server.history import block_table
 from ticketing.server.history.blocks import PARTS, SPAN_TOKENS
 from ticketing.server.history.connection import Connection
 from ticketing.server.history.files import DAMAGED_FILE
 from ticketing.server.history.store import HistoryError
+from ticketing.server.node.management import recorder
+from ticketing.server.node.management.recorder import HELD, RELEASED
+from ticketing.server.raft.types import MIB
 from ticketing.server.shell.settings import HistorySettings
 
 

@@ -22,15 +22,15 @@ from tests.server.history.random_history import END_MS, SECONDS, answers, export
 from tests.support.cluster import checkout
 from tests.support.releases import LAST_VERSION, RELEASES
 from tests.support.sampling import sample
-from ticketing.node.management.history import Search
-from ticketing.node.management.recorder import RELEASED, GrantRow
-from ticketing.raft.types import MIB
 from ticketing.server.history import store as store_module
 from ticketing.server.history.connection import Connection
 from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER, OLD_FILE
 from ticketing.server.history.format1 import migration
 from ticketing.server.history.store import HistoryStore
 from ticketing.server.history.worker import HistoryWorker
+from ticketing.server.node.management.history import Search
+from ticketing.server.node.management.recorder import RELEASED, GrantRow
+from ticketing.server.raft.types import MIB
 from ticketing.server.shell.settings import HistorySettings
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("commit", ["3d251aa9"], ids=["1.9.0"])]

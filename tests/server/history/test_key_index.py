@@ -13,13 +13,13 @@ from tests.server.history.grants import at, batch_of, grant, release, run_in
 from tests.server.history.random_history import END_MS, exported
 from tests.support.releases import RELEASES
 from ticketing.admin.usage.reading import uses_of
-from ticketing.locks.table.record import WeightedRecord
-from ticketing.node.management.history import Search
-from ticketing.raft.types import MIB
 from ticketing.reports.models import UsagePage
 from ticketing.server.history import block_table, blocks, database, key_index, key_usage
 from ticketing.server.history.selection import use_of
 from ticketing.server.history.store import HistoryStore
+from ticketing.server.locks.table.record import WeightedRecord
+from ticketing.server.node.management.history import Search
+from ticketing.server.raft.types import MIB
 from ticketing.server.shell.settings import HistorySettings
 
 

@@ -9,14 +9,14 @@ import pytest
 from tests.server.history import random_history
 from tests.server.history.grants import FIRST_TOKEN, at, batch_of, found, grant, release, write
 from tests.support.history_entries import entries_of
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.history import Search
-from ticketing.node.management.recorder import rows_of
 from ticketing.server.history import block_table, blocks, scan
 from ticketing.server.history import store as store_module
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.scan import Scan
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.history import Search
+from ticketing.server.node.management.recorder import rows_of
 
 SPANS, SIZE = 40, 100
 MIDDLE = 20 * SPAN_TOKENS + 7

@@ -14,14 +14,14 @@ from tests.support.standalone import standalone
 from tests.support.waiting import until
 from ticketing.admin.client import Reply
 from ticketing.admin.health import cluster_health
-from ticketing.locks.table.record import Ended, LockRecord
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.recorder import RELEASED, REVOKED, Batch, rows_of, running_entry
-from ticketing.raft.types import MIB
 from ticketing.reports.models import mentions
 from ticketing.server.history import worker
 from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER
 from ticketing.server.history.store import HistoryError, HistoryStore
+from ticketing.server.locks.table.record import Ended, LockRecord
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.recorder import RELEASED, REVOKED, Batch, rows_of, running_entry
+from ticketing.server.raft.types import MIB
 from ticketing.server.shell.settings import HistorySettings
 from ticketing.units import MS, SECOND
 

@@ -10,13 +10,13 @@ from tests.server.history import random_history
 from tests.server.history.grants import at, batch_of, found, grant, release
 from tests.server.history.random_history import exported
 from ticketing.admin.usage.reading import uses_of
-from ticketing.locks.token_names import holder_label
-from ticketing.node.management.history import Search
-from ticketing.node.management.recorder import GaveUp
 from ticketing.reports.models import GAVE_UP_KINDS, UsagePage
 from ticketing.server.history import block_table, database
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.selection import use_of
+from ticketing.server.locks.token_names import holder_label
+from ticketing.server.node.management.history import Search
+from ticketing.server.node.management.recorder import GaveUp
 
 
 def waited(number, waited_ms):

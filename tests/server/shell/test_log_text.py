@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 import ticketing
-from tests.node.fake_shell import formed
+from tests.server.node.fake_shell import formed
 from ticketing.admin.stored_events import with_values
 from ticketing.reports import audit
 from ticketing.reports.models import AuditAction, StreamEvent

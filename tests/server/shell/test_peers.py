@@ -14,7 +14,7 @@ import pytest
 from tests.server.scripted import ScriptedServer, scripted_server
 from tests.support.certificates import Authority, make_authority
 from tests.support.waiting import until
-from ticketing.node.shell import Link
+from ticketing.server.node.shell import Link
 from ticketing.server.shell.settings import ShellLimits, TlsFiles
 
 Run = Callable[[Any], Any]

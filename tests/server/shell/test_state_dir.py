@@ -13,8 +13,8 @@ import pytest
 
 from ticketing import durable
 from ticketing.durable import write_atomically
-from ticketing.node.settings import NodeSettings, NodeSpec, OperatorCommand
-from ticketing.node.state_files import REPLACE
+from ticketing.server.node.settings import NodeSettings, NodeSpec, OperatorCommand
+from ticketing.server.node.state_files import REPLACE
 from ticketing.server.shell.state_dir import (
     StateError,
     StateLock,

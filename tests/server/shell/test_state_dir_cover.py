@@ -11,7 +11,15 @@ from msgspec import UNSET
 from tests.server.overwrite import overwrite
 from tests.support.file_times import wait_for_a_new_file_time
 from ticketing.durable import write_atomically
-from ticketing.node.state_files import LEASES, LEASES_COPY, RECORD, Cover, Epoch, LeaseBound, StoredCover
+from ticketing.server.node.state_files import (
+    LEASES,
+    LEASES_COPY,
+    RECORD,
+    Cover,
+    Epoch,
+    LeaseBound,
+    StoredCover,
+)
 from ticketing.server.shell import seal, state_dir
 from ticketing.server.shell.state_dir import LeaseFile
 

@@ -16,7 +16,15 @@ from tests.server.overwrite import overwrite
 from tests.support.file_times import wait_for_a_new_file_time
 from ticketing import macos
 from ticketing.durable import write_atomically
-from ticketing.node.state_files import LEASES, LEASES_COPY, RECORD, Cover, Epoch, LeaseBound, StoredCover
+from ticketing.server.node.state_files import (
+    LEASES,
+    LEASES_COPY,
+    RECORD,
+    Cover,
+    Epoch,
+    LeaseBound,
+    StoredCover,
+)
 from ticketing.server.shell import seal, state_dir
 from ticketing.server.shell.boot import boot_identity
 from ticketing.server.shell.host import HOST_ID

@@ -1,10 +1,10 @@
 """Records when each node was the serving leader. The timing rules depend on it."""
 
-from tests.locks.inspection import is_starved
+from tests.server.locks.inspection import is_starved
 from tests.sim.world import MS, World
 from ticketing.units import NEVER_NS
 lazy from tests.sim.process import Process
-lazy from ticketing.node.leader.state import ServingLeader
+lazy from ticketing.server.node.leader.state import ServingLeader
 
 STALL_NS = 200 * MS
 """A leader runs every 50 ms, so a longer pause than this is a stall."""

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 from tests.sim.quorum import majority
 from tests.sim.world import Violation
-from ticketing.raft.core import Raft
-from ticketing.raft.leader import LeaderState
-from ticketing.raft.messages import AppendRefusal, AppendReply, VoteAnswer, VoteRequest
-from ticketing.raft.output import Output
-from ticketing.raft.types import Configuration, Member
+from ticketing.server.raft.core import Raft
+from ticketing.server.raft.leader import LeaderState
+from ticketing.server.raft.messages import AppendRefusal, AppendReply, VoteAnswer, VoteRequest
+from ticketing.server.raft.output import Output
+from ticketing.server.raft.types import Configuration, Member
 
 
 class Acknowledged:

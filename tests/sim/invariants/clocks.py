@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from tests.sim.quorum import majority
 from tests.sim.world import MS, PPB, S, Violation
-from ticketing.raft.core import Raft
-from ticketing.raft.types import Configuration, Member
+from ticketing.server.raft.core import Raft
+from ticketing.server.raft.types import Configuration, Member
 lazy from tests.sim.process import Process
 
 CLOCKS_KNOWN_NS = 3 * S

@@ -5,9 +5,9 @@ from itertools import combinations
 import msgspec
 
 from tests.sim.world import S, Violation
-from ticketing.node import incarnation as features
-from ticketing.node.state.initial import TOKEN_MARGIN
-from ticketing.node.state_files import FLOOR
+from ticketing.server.node import incarnation as features
+from ticketing.server.node.state.initial import TOKEN_MARGIN
+from ticketing.server.node.state_files import FLOOR
 
 
 def able_groups(machines):

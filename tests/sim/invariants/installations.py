@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 from tests.sim.world import Violation
-from ticketing.node.settings import NodeList, NodeSpec
-from ticketing.node.state.members import MemberRecord
+from ticketing.server.node.settings import NodeList, NodeSpec
+from ticketing.server.node.state.members import MemberRecord
 lazy from tests.sim.process import Process
 
 

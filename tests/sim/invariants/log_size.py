@@ -2,9 +2,9 @@
 
 from tests.sim.invariants.observations import Domain
 from tests.sim.world import Violation
-from ticketing.raft.core import COMPACTED_AT_ONCE, Raft
-from ticketing.raft.log import ENTRY_OVERHEAD
-from ticketing.raft.types import EntryKind
+from ticketing.server.raft.core import COMPACTED_AT_ONCE, Raft
+from ticketing.server.raft.log import ENTRY_OVERHEAD
+from ticketing.server.raft.types import EntryKind
 
 
 def check_uncommitted(name: str, raft: Raft, shared: int = 0) -> None:

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from tests.sim.invariants.acknowledgements import Acknowledgements
 from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
-from ticketing.raft.core import Raft
-from ticketing.raft.election import Role
-from ticketing.raft.types import Configuration, Member
+from ticketing.server.raft.core import Raft
+from ticketing.server.raft.election import Role
+from ticketing.server.raft.types import Configuration, Member
 lazy from tests.sim.process import Process
 
 CAUGHT_UP_NS = 1200 * MS

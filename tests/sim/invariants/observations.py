@@ -1,15 +1,15 @@
 """The observations that the checks keep for each process and each domain."""
 
-from tests.raft.invariants import Witness
+from tests.server.raft.invariants import Witness
 from tests.sim.invariants.idle import Idle
 from tests.sim.invariants.lock_manager import ManagerChecks
 from tests.sim.world import MS, S, Violation
-from ticketing.node.leader.state import ServingLeader
-from ticketing.node.snapshots.stream import SnapshotSender
-from ticketing.node.state.replicated import ReplicatedState
-from ticketing.raft.core import Raft
-from ticketing.raft.election import Role
-from ticketing.raft.types import Configuration, Entry, Member
+from ticketing.server.node.leader.state import ServingLeader
+from ticketing.server.node.snapshots.stream import SnapshotSender
+from ticketing.server.node.state.replicated import ReplicatedState
+from ticketing.server.raft.core import Raft
+from ticketing.server.raft.election import Role
+from ticketing.server.raft.types import Configuration, Entry, Member
 
 UNDERWAY_NS = 8 * S
 """Entries may wait behind a partition for the user timeout, and then stay unread for 3 s."""

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from tests.sim.quorum import majority
 from tests.sim.world import MS, Violation
-from ticketing.raft.core import Raft
-from ticketing.raft.types import Configuration, Member
+from ticketing.server.raft.core import Raft
+from ticketing.server.raft.types import Configuration, Member
 lazy from tests.sim.process import Process
 
 ALIVE_NS = 1_021 * MS

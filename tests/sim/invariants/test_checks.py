@@ -8,9 +8,9 @@ from tests.sim.invariants.log_size import check_uncommitted
 from tests.sim.invariants.observations import Domain
 from tests.sim.scenario import Scenario
 from tests.sim.world import S, Violation, World
-from ticketing.raft.messages import VoteAnswer
-from ticketing.raft.output import Output
-from ticketing.raft.types import Configuration, EntryKind, Member
+from ticketing.server.raft.messages import VoteAnswer
+from ticketing.server.raft.output import Output
+from ticketing.server.raft.types import Configuration, EntryKind, Member
 
 SEED = 5
 

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.locks.manager.harness import Harness, clients
+from tests.server.locks.manager.harness import Harness, clients
 from tests.sim.invariants.lock_manager import ITERATIONS, ManagerChecks
 from tests.sim.world import Violation
-from ticketing.locks.manager.session import ANSWERING, PROBED
+from ticketing.server.locks.manager.session import ANSWERING, PROBED
 
 
 def cancel_a_doubted_waiter():

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[3]
 SIMULATOR = "tests.sim.run"
-RAFT_SEARCH = "tests.raft.search.run"
+RAFT_SEARCH = "tests.server.raft.search.run"
 
 
 class Mutant(NamedTuple):

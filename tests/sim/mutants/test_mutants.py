@@ -72,7 +72,7 @@ def test_show_names_the_bug_and_the_check_even_if_the_recorded_seed_is_stale(mon
     monkeypatch.setattr(seeds, "load", lambda: {mutant.name: seeds.Recorded(0, mutant.rule)})
     assert show([mutant], minutes=1)
     assert capsys.readouterr().out.splitlines() == [
-        "Planted in ticketing/raft/replica.py: a longer tail truncates whatever its term.",
+        "Planted in ticketing/server/raft/replica.py: a longer tail truncates whatever its term.",
         'Caught by the check "acknowledged entries stay".',
         "The same run passes without the bug.",
     ]

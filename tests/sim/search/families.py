@@ -3,8 +3,8 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from tests.raft.search import run as raft
-from tests.raft.search.observed import Reached
+from tests.server.raft.search import run as raft
+from tests.server.raft.search.observed import Reached
 from tests.sim import fitness, majority, run, verdict
 from tests.sim.library import run as library
 from tests.sim.world import S
@@ -62,5 +62,5 @@ FAMILIES = (
     Family("verdict", 7, verdict.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
     Family("fitness", 4, fitness.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
     Family("library", 50, RESERVED, _simulate_library, "tests.sim.library"),
-    Family("raft", 7, RESERVED, _search_raft, "tests.raft.search"),
+    Family("raft", 7, RESERVED, _search_raft, "tests.server.raft.search"),
 )

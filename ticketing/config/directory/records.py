@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from ticketing.advice import Command, cmd
-from ticketing.node.settings import NodeSpec
+from ticketing.server.node.settings import NodeSpec
 
 ROTATION_PREFIX = "name:"
 """Precedes a token's name in the keys of `Operations.rotations`."""

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from ticketing.node.clock.gate import SOURCE_PENDING
+from ticketing.server.node.clock.gate import SOURCE_PENDING
 
 POLL_S = 4.0
 TIMEOUT_S = 2.0

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ticketing.certificates import reason_of
-from ticketing.node.session import ClientSession
+from ticketing.server.node.session import ClientSession
 from ticketing.server.shell.log import Log
 from ticketing.server.shell.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.shell.net.connection import OPEN, Connection, State, is_timeout, prepare_socket

@@ -12,7 +12,9 @@ EXIT_STATUS = 1
 _RESERVE_BYTES = 4 * 1024 * 1024
 """Address space for the report of a `MemoryError`. Without any, logging fails or never returns."""
 _ADMIN = "ticketing.server.admin"
-_READ_ONLY = frozenset(f"ticketing.node.management.{name}" for name in ("history", "queries", "status"))
+_READ_ONLY = frozenset(
+    f"ticketing.server.node.management.{name}" for name in ("history", "queries", "status")
+)
 """Modules that only read state. A bug in them spoils one response but cannot corrupt the node."""
 
 

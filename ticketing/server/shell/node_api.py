@@ -1,19 +1,19 @@
-"""The calls that the asyncio shell makes on a node. `ticketing.node.shell.Shell` is the other direction.
+"""The calls that the asyncio shell makes on a node. `ticketing.server.node.shell.Shell` is the other direction.
 
-`ticketing.node.node.Node` implements them. Server tests use a scripted node instead.
+`ticketing.server.node.node.Node` implements them. Server tests use a scripted node instead.
 """
 
 from collections.abc import Callable
 from typing import Protocol
 
-from ticketing.node.events import EventLog
-from ticketing.node.management.commands import Commands
-from ticketing.node.management.history import HistoryQueries
-from ticketing.node.management.queries import Queries
-from ticketing.node.session import ClientSession
-from ticketing.node.settings import NodeSettings
-from ticketing.node.shell import Link
 from ticketing.reports.models import NodeStatus
+from ticketing.server.node.events import EventLog
+from ticketing.server.node.management.commands import Commands
+from ticketing.server.node.management.history import HistoryQueries
+from ticketing.server.node.management.queries import Queries
+from ticketing.server.node.session import ClientSession
+from ticketing.server.node.settings import NodeSettings
+from ticketing.server.node.shell import Link
 
 
 class NodeApi(Protocol):

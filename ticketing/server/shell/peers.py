@@ -9,9 +9,9 @@ import ssl
 from collections.abc import Callable
 
 from ticketing.certificates import names_match_host, reason_of
-from ticketing.node.peers.links import PEER
-from ticketing.node.shell import Link
 from ticketing.protocol.fields import split_address
+from ticketing.server.node.peers.links import PEER
+from ticketing.server.node.shell import Link
 from ticketing.server.shell.log import Log
 from ticketing.server.shell.net.admission import AdmissionPool, PendingConnection
 from ticketing.server.shell.net.connection import Connection, prepare_socket

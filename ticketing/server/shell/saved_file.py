@@ -17,12 +17,12 @@ from pathlib import Path
 import msgspec
 
 from ticketing.durable import sync_file, sync_folder
-from ticketing.node.settings import NodeSettings
-from ticketing.node.shell import Shell
-from ticketing.node.snapshots import saved_state
-from ticketing.node.snapshots.saved_state import CannotResumeError, Resumed
-from ticketing.node.state_files import LEASES, SAVED
 from ticketing.paths import lexists
+from ticketing.server.node.settings import NodeSettings
+from ticketing.server.node.shell import Shell
+from ticketing.server.node.snapshots import saved_state
+from ticketing.server.node.snapshots.saved_state import CannotResumeError, Resumed
+from ticketing.server.node.state_files import LEASES, SAVED
 from ticketing.server.shell import state_dir
 from ticketing.server.shell.state_dir import LeaseFile
 

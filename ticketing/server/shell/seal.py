@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ticketing.durable import write_atomically
-from ticketing.node.state_files import RECORD
+from ticketing.server.node.state_files import RECORD
 from ticketing.units import MS
 
 SEAL = "seal"

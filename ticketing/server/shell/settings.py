@@ -5,9 +5,9 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.node.settings import NodeSettings
 from ticketing.protocol.handshake import REFUSAL_DELAY_S
 from ticketing.protocol.rights import Rights
+from ticketing.server.node.settings import NodeSettings
 
 Signatures = dict[Path, tuple[int, ...] | None]
 """Inode, size and modification time by file. None means that the file is missing or inaccessible."""

@@ -1,4 +1,4 @@
-"""The asyncio implementation of `ticketing.node.shell.Shell`, which documents the methods."""
+"""The asyncio implementation of `ticketing.server.node.shell.Shell`, which documents the methods."""
 
 import asyncio
 import os
@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ticketing.clock import elapsed_ns
 from ticketing.durable import write_atomically
-from ticketing.node.session import ClientSession
-from ticketing.node.shell import Link, Shell
-from ticketing.node.state_files import LEASES, LeaseBound
 from ticketing.reports.diagnosis import clock_time
+from ticketing.server.node.session import ClientSession
+from ticketing.server.node.shell import Link, Shell
+from ticketing.server.node.state_files import LEASES, LeaseBound
 from ticketing.server.shell import state_dir
 from ticketing.server.shell.clients import ClientConnection, ClientConnections
 from ticketing.server.shell.disk import DiskWriter

@@ -16,8 +16,9 @@ import msgspec
 
 from ticketing.clock import elapsed_ns
 from ticketing.durable import sync_file, sync_folder
-from ticketing.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
-from ticketing.node.state_files import (
+from ticketing.protocol.fields import TOKEN_LIMIT
+from ticketing.server.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
+from ticketing.server.node.state_files import (
     FLOOR,
     LEASES,
     LEASES_COPY,
@@ -27,7 +28,6 @@ from ticketing.node.state_files import (
     LeaseBound,
     StoredCover,
 )
-from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.shell import seal
 from ticketing.server.shell.boot import boot_identity
 from ticketing.server.shell.host import HOST_ID, hardware_identity, host_identity, shared_file_system

@@ -11,8 +11,8 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.node.session import ClientSession
 from ticketing.protocol.handshake import ServerHandshake
+from ticketing.server.node.session import ClientSession
 from ticketing.server.shell.clients import ClientConnection, ClientConnections
 from ticketing.server.shell.net.admission import PendingConnection
 from ticketing.server.shell.net.connection import State

@@ -5,7 +5,7 @@ from tests.sim.mutants.mutant import Mutant
 MUTANTS = (
     Mutant(
         "error-not-added",
-        "ticketing/node/clock/gate.py",
+        "ticketing/server/node/clock/gate.py",
         "return abs(difference_ns) + error_ns <= self.delta_ns // 2 and",
         "return abs(difference_ns) - error_ns <= self.delta_ns and",
         "the gate ignores the measurement error",
@@ -14,7 +14,7 @@ MUTANTS = (
     ),
     Mutant(
         "open-gate-outlives-a-step",
-        "ticketing/node/clock/gate.py",
+        "ticketing/server/node/clock/gate.py",
         "            and known.low_ns <= wall_ns - now_ns <= known.high_ns\n",
         "",
         "the cached gate stays open after a wall-clock step",
@@ -23,7 +23,7 @@ MUTANTS = (
     ),
     Mutant(
         "old-sample-counts",
-        "ticketing/node/clock/samples.py",
+        "ticketing/server/node/clock/samples.py",
         "SAMPLE_VALID_NS = 3 * SECOND",
         "SAMPLE_VALID_NS = 300 * SECOND",
         "an expired clock sample still counts",
@@ -32,7 +32,7 @@ MUTANTS = (
     ),
     Mutant(
         "minority-opens-the-gate",
-        "ticketing/node/clock/gate.py",
+        "ticketing/server/node/clock/gate.py",
         "missing = majority(len(voters))",
         "missing = majority(len(voters)) - 1",
         "one clock fewer than a majority opens the gate",
@@ -41,7 +41,7 @@ MUTANTS = (
     ),
     Mutant(
         "rates-not-compared",
-        "ticketing/node/clock/gate.py",
+        "ticketing/server/node/clock/gate.py",
         " and clock.rate_outside(now_ns) is not True\n",
         "\n",
         "the gate stays open although clock rates provably differ",
@@ -50,7 +50,7 @@ MUTANTS = (
     ),
     Mutant(
         "own-rate-never-wrong",
-        "ticketing/node/clock/gate.py",
+        "ticketing/server/node/clock/gate.py",
         "return self._rate_against(now_ns, me, voters) or self._rate_against(now_ns, me, outgoing)",
         "return False",
         "a leader expires leases although its clock rate is provably wrong",

@@ -4,7 +4,7 @@ from tests.sim.mutants.mutant import RAFT_SEARCH, Mutant
 
 
 def _mutant(name, module, *rest, strict=False):
-    return Mutant(name, f"ticketing/raft/{module}.py", *rest, judge=RAFT_SEARCH, strict=strict)
+    return Mutant(name, f"ticketing/server/raft/{module}.py", *rest, judge=RAFT_SEARCH, strict=strict)
 
 
 MUTANTS = (

@@ -2,7 +2,7 @@
 
 from tests.sim.mutants.mutant import Mutant
 
-FITNESS = "ticketing/node/membership/fitness.py"
+FITNESS = "ticketing/server/node/membership/fitness.py"
 
 MUTANTS = (
     Mutant(

@@ -2,14 +2,14 @@
 
 from tests.sim.mutants.mutant import Mutant
 
-ISSUER = "ticketing/node/leader/covers.py"
-PLAN = "ticketing/node/bootstrap/majority.py"
-DRIVER = "ticketing/node/bootstrap/driver.py"
+ISSUER = "ticketing/server/node/leader/covers.py"
+PLAN = "ticketing/server/node/bootstrap/majority.py"
+DRIVER = "ticketing/server/node/bootstrap/driver.py"
 
 HAZARD_OF = {
     Mutant(
         "emptied-directory-keeps-its-id",
-        "ticketing/node/incarnation.py",
+        "ticketing/server/node/incarnation.py",
         "directory or incarnation >> _DIRECTORY_SHIFT or 1",
         "1",
         "an emptied directory passes for its predecessor",
@@ -81,7 +81,7 @@ HAZARD_OF = {
     ): "longer_lease",
     Mutant(
         "offer-never-lapses",
-        "ticketing/node/bootstrap/acceptor.py",
+        "ticketing/server/node/bootstrap/acceptor.py",
         "message.since_ns != self._process.offered_since_ns",
         "False",
         "a node records although it has followed a leader since its offer",
@@ -90,7 +90,7 @@ HAZARD_OF = {
     ): "late_proposal",
     Mutant(
         "absent-nodes-lose-their-directories",
-        "ticketing/node/bootstrap/proposer.py",
+        "ticketing/server/node/bootstrap/proposer.py",
         "random_bytes(8)), directory)",
         "random_bytes(8)), 0)",
         "the new domain has another roster than the covers that its members keep",
@@ -106,7 +106,7 @@ HAZARD_OF = {
     ): "interrupted_recovery",
     Mutant(
         "majority-trusts-the-clock",
-        "ticketing/node/bootstrap/proposer.py",
+        "ticketing/server/node/bootstrap/proposer.py",
         "process.wall_ms, plan.mark, floor",
         "process.wall_ms, 0, floor",
         "the first fencing token ignores the marks",

@@ -5,7 +5,7 @@ from tests.sim.mutants.mutant import RAFT_SEARCH, Mutant
 MUTANTS = (
     Mutant(
         "vote-twice",
-        "ticketing/raft/election.py",
+        "ticketing/server/raft/election.py",
         "replica.vote == sender or (replica.vote is None and self.leader is None)",
         "self.leader is None",
         "a member votes for every candidate of a term",
@@ -14,7 +14,7 @@ MUTANTS = (
     ),
     Mutant(
         "vote-for-shorter-log",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "return last_term < mine or (last_term == mine and last_index < log.last_index)",
         "return last_term < mine",
         "log lengths are not compared when the last terms are equal",
@@ -23,7 +23,7 @@ MUTANTS = (
     ),
     Mutant(
         "minority-elects",
-        "ticketing/raft/quorum.py",
+        "ticketing/server/raft/quorum.py",
         "needed = majority(len(voters))",
         "needed = majority(len(voters)) - 1",
         "half of the voters, rounded down, elect a leader",
@@ -32,7 +32,7 @@ MUTANTS = (
     ),
     Mutant(
         "old-leader-followed",
-        "ticketing/raft/core.py",
+        "ticketing/server/raft/core.py",
         "is AppendEntries and message.term >= replica.term:",
         "is AppendEntries:",
         "a follower accepts entries from a deposed leader",
@@ -40,7 +40,7 @@ MUTANTS = (
     ),
     Mutant(
         "pre-vote-ignores-lease",
-        "ticketing/raft/election.py",
+        "ticketing/server/raft/election.py",
         " and not self._leader_is_alive(now_ns)\n",
         " and self.leader_state is None\n",
         "a member grants a PreVote although it hears the leader",
@@ -48,7 +48,7 @@ MUTANTS = (
     ),
     Mutant(
         "minority-commits",
-        "ticketing/raft/quorum.py",
+        "ticketing/server/raft/quorum.py",
         "return sorted(values)[(len(values) - 1) >> 1]",
         "return sorted(values)[(len(values) + 1) >> 1 if len(values) > 1 else 0]",
         "one voter fewer than a majority counts as a quorum",
@@ -57,7 +57,7 @@ MUTANTS = (
     ),
     Mutant(
         "sent-is-acknowledged",
-        "ticketing/raft/replication.py",
+        "ticketing/server/raft/replication.py",
         "            progress.next = last + 1\n",
         "            progress.next, progress.match = last + 1, last\n",
         "the leader counts sent entries as replicated",
@@ -66,7 +66,7 @@ MUTANTS = (
     ),
     Mutant(
         "delayed-is-acknowledged",
-        "ticketing/raft/replication.py",
+        "ticketing/server/raft/replication.py",
         "progress.delayed_through = log.last_index\n",
         "progress.acknowledge(log.last_index, self.round)\n",
         "the leader counts entries that wait for a batch as replicated",
@@ -75,7 +75,7 @@ MUTANTS = (
     ),
     Mutant(
         "batched-voters-not-counted",
-        "ticketing/raft/replication.py",
+        "ticketing/server/raft/replication.py",
         "list(map(_match_of, self._voters))",
         "[EVERYTHING if p.batched else p.match for p in self._voters]",
         "a batched voter counts as having every entry",
@@ -84,7 +84,7 @@ MUTANTS = (
     ),
     Mutant(
         "acknowledged-before-appended",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "if entries:\n            self._store(previous, entries, now_ns)",
         "if entries:\n            self._store(previous, entries[:-1], now_ns)",
         "a follower acknowledges the last entry of an append without keeping it",
@@ -93,7 +93,7 @@ MUTANTS = (
     ),
     Mutant(
         "previous-entry-not-compared",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "elif not log.contains(previous, message.prev_term):",
         "elif previous > log.last_index:",
         "a follower skips the consistency check",
@@ -103,7 +103,7 @@ MUTANTS = (
     ),
     Mutant(
         "conflict-kept",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "if log.term_at(index) != entry.term:",
         "if log.term_at(index) > entry.term:",
         "an entry that conflicts with the leader's stays",
@@ -112,7 +112,7 @@ MUTANTS = (
     ),
     Mutant(
         "earlier-term-committed-by-counting",
-        "ticketing/raft/leader.py",
+        "ticketing/server/raft/leader.py",
         "if index <= replica.commit_index or index < self.term_start_index:",
         "if index <= replica.commit_index:",
         "an entry of an earlier term is committed because a majority has it (figure 8)",
@@ -121,7 +121,7 @@ MUTANTS = (
     ),
     Mutant(
         "joint-needs-new-majority-only",
-        "ticketing/raft/quorum.py",
+        "ticketing/server/raft/quorum.py",
         "        return min(index, reached(outgoing))\n",
         "        return index\n",
         "a joint configuration decides without a majority of the old voters",
@@ -131,7 +131,7 @@ MUTANTS = (
     ),
     Mutant(
         "learner-counts",
-        "ticketing/raft/replication.py",
+        "ticketing/server/raft/replication.py",
         "        self._voters = [self.members[member] for member in configuration.voters]\n",
         "        counted = (configuration.learners + configuration.voters)[: len(configuration.voters)]\n"
         "        self._voters = [self.members[member] for member in counted]\n",
@@ -142,7 +142,7 @@ MUTANTS = (
     ),
     Mutant(
         "removed-voter-stays",
-        "ticketing/raft/membership.py",
+        "ticketing/server/raft/membership.py",
         "    return Configuration(configuration.voters, learners=configuration.learners)\n",
         "    voters = tuple(dict.fromkeys(configuration.voters + configuration.outgoing))\n"
         "    return Configuration(voters, learners=configuration.learners)\n",
@@ -151,7 +151,7 @@ MUTANTS = (
     ),
     Mutant(
         "joint-left-before-decided",
-        "ticketing/raft/leader.py",
+        "ticketing/server/raft/leader.py",
         "        if configurations.newest_index > replica.commit_index:\n            return\n        newest",
         "        newest",
         "the final configuration follows before the joint one is committed",
@@ -160,7 +160,7 @@ MUTANTS = (
     ),
     Mutant(
         "stamp-before-grant",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "stamp = now_ns - entry.age_us * RATE_PER_MILLE",
         "stamp = now_ns - entry.age_us * 1010",
         "a follower overestimates the age of a resent entry",
@@ -169,7 +169,7 @@ MUTANTS = (
     ),
     Mutant(
         "stale-acknowledgements-counted",
-        "ticketing/raft/core.py",
+        "ticketing/server/raft/core.py",
         "is AppendReply and message.term == replica.term:",
         "is AppendReply and message.term <= replica.term:",
         "acknowledgements from an earlier term count in this one",
@@ -178,7 +178,7 @@ MUTANTS = (
     ),
     Mutant(
         "commit-past-what-was-checked",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "commit = min(match, message.commit)",
         "commit = min(log.last_index, message.commit)",
         "a follower commits entries that it has not matched with the leader",
@@ -187,7 +187,7 @@ MUTANTS = (
     ),
     Mutant(
         "snapshot-keeps-conflicts",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "if self.log.contains(base.index, base.term):",
         "if base.index <= self.log.last_index:",
         "after a snapshot the rest of the log stays even where it conflicts",
@@ -196,7 +196,7 @@ MUTANTS = (
     ),
     Mutant(
         "truncated-configuration-in-force",
-        "ticketing/raft/replica.py",
+        "ticketing/server/raft/replica.py",
         "                    self.configurations.truncate(index)\n",
         "                    self.configurations.compact(self.log.base_index)\n",
         "a configuration stays in effect after its entry is truncated",
@@ -204,7 +204,7 @@ MUTANTS = (
     ),
     Mutant(
         "replies-after-a-stall",
-        "ticketing/raft/core.py",
+        "ticketing/server/raft/core.py",
         ".require_confirmation()",
         ".confirm_round += 0",
         "a stalled leader replies before a majority has confirmed it",
@@ -213,7 +213,7 @@ MUTANTS = (
     ),
     Mutant(
         "barrier-without-round",
-        "ticketing/raft/leader.py",
+        "ticketing/server/raft/leader.py",
         "barrier_id, self.replication.round + 1, index)",
         "barrier_id, 0, index)",
         "a barrier passes without confirming leadership",
@@ -222,7 +222,7 @@ MUTANTS = (
     ),
     Mutant(
         "less-log-kept",
-        "ticketing/raft/core.py",
+        "ticketing/server/raft/core.py",
         "base = log.base_keeping(upto, keep)",
         "base = log.base_keeping(upto, keep >> 3)",
         "compaction keeps an eighth of the configured log",
@@ -230,7 +230,7 @@ MUTANTS = (
     ),
     Mutant(
         "read-is-alive",
-        "ticketing/raft/replication.py",
+        "ticketing/server/raft/replication.py",
         "        began_ns = self._began_ns(round_)\n",
         "        began_ns = now_ns\n",
         "a long-delayed response counts as proof that its sender is alive",

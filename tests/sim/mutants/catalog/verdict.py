@@ -2,8 +2,8 @@
 
 from tests.sim.mutants.mutant import Mutant
 
-VERDICT = "ticketing/node/membership/verdict.py"
-FAULTS = "ticketing/node/membership/voter_faults.py"
+VERDICT = "ticketing/server/node/membership/verdict.py"
+FAULTS = "ticketing/server/node/membership/voter_faults.py"
 TOO_MUCH = "the verdict never promises too much"
 
 MIX_OF = {
@@ -73,7 +73,7 @@ MIX_OF = {
     ): "cut followers",
     Mutant(
         "approval-ignores-the-verdict",
-        "ticketing/node/membership/stop_approval.py",
+        "ticketing/server/node/membership/stop_approval.py",
         "return halting_refusal(causes) if causes else None",
         "return None",
         "a running majority is enough to approve a stop",
@@ -81,7 +81,7 @@ MIX_OF = {
     ): "skewed follower",
     Mutant(
         "outlier-keeps-leadership",
-        "ticketing/node/membership/fitness_survey.py",
+        "ticketing/server/node/membership/fitness_survey.py",
         "self._outlier_since_ns >= LASTING_NS",
         "self._outlier_since_ns < 0",
         "a leader with a closed gate gives way only to a whole majority of open ones",
@@ -89,7 +89,7 @@ MIX_OF = {
     ): "cut outlier",
     Mutant(
         "newer-entries-not-shared",
-        "ticketing/raft/election.py",
+        "ticketing/server/raft/election.py",
         "            if self._may_block(sender):\n",
         "            if False:\n",
         "a voter that cannot win blocks the only one that could",

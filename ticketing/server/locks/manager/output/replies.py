@@ -1,0 +1,123 @@
+"""Encodes replies into session buffers, and counts them."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from ticketing.protocol import frames
+from ticketing.server.locks.counts import add_count
+from ticketing.server.locks.manager.records import CANCEL, EXTEND, RELEASE, Request, Waiter
+from ticketing.server.locks.manager.session import ManagerSession
+from ticketing.server.locks.manager.stats import LockStats
+from ticketing.server.locks.table.record import LockRecord
+from ticketing.units import MS
+
+WAITED_MS_MAX: Final = 0xFFFF_FFFF
+
+
+class Replies:
+    """Writes to `session.out` and lists each such session once in `dirty`. A `reason` is a name from `COUNTERS`."""
+
+    def __init__(self, stats: LockStats, dirty: list[ManagerSession]) -> None:
+        self._stats = stats
+        self._dirty = dirty
+
+    def granted(self, waiter: Waiter, key: bytes, token: int, waited_ms: int, reason: str) -> None:
+        """Reply `A` or `G`, to match the request."""
+        if not 0 <= waited_ms <= WAITED_MS_MAX:
+            waited_ms = 0  # reporting too little only shortens the client's view of its lease
+        if waiter.op == frames.ACQUIRE:
+            frame = frames.encode_granted(token, waiter.owner, key)
+        else:
+            frame = frames.encode_granted_waited(token, waiter.owner, waited_ms, key)
+        session = waiter.session  # Hot path: `send`, without the call.
+        self._stats.counters[reason] += 1
+        if not session.ended:
+            session.out.append(frame)
+            if not session.queued:
+                session.queued = True
+                self._dirty.append(session)
+
+    def permit(self, waiter: Waiter, held: LockRecord, waited_ms: int, reason: str) -> None:
+        """Reply `P`, or `Y` for several permits."""
+        waited_ms, mask = min(max(waited_ms, 0), WAITED_MS_MAX), held.mask
+        if mask:
+            frame = frames.encode_permits(held.token, waiter.owner, mask, waited_ms, held.keys[0])
+        else:
+            frame = frames.encode_permit(held.token, waiter.owner, held.slot, waited_ms, held.keys[0])
+        self.send(waiter.session, frame, reason)
+
+    def conflict(self, waiter: Waiter, key: bytes, limit: int) -> None:
+        """Reply with the newest of `J`, `K` and `B` that the client knows. `limit` is the one in use."""
+        if waiter.holds is not None:
+            frame = frames.encode_conflict_limit(waiter.owner, limit, key)
+        else:
+            encode = frames.encode_conflict if waiter.op == frames.W else frames.encode_busy
+            frame = encode(waiter.owner, key)
+        self.send(waiter.session, frame, "conflict")
+
+    def unsupported(self, waiter: Waiter, key: bytes) -> None:
+        """Reply `U`."""
+        self.send(waiter.session, frames.encode_unsupported(waiter.owner, key), "unsupported")
+
+    def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
+        """Reply `T`."""
+        if reason in ("timeout", "not_free"):
+            add_count(self._stats.key_wait_ns, key, waiter.wait_ms * MS)
+            if waiter.op == frames.W and waiter.has_longest_wait:
+                reason = "lapsed"
+                self._stats.give_ups.lapse(waiter, key)
+            else:
+                self._stats.timed_out(waiter, key)
+        self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
+
+    def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:
+        """Reply `B`."""
+        add_count(self._stats.key_refusals, key, 1)
+        self.send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
+
+    def queue_full(self, waiter: Waiter, key: bytes, cause: bytes) -> None:
+        """Reply `F`, or `T` to a client that does not know it. `cause` is the key whose queue is too long."""
+        add_count(self._stats.key_refusals, cause, 1)
+        # Programs expect a long queue to end in a timeout, and many treat `B` as a failure.
+        encode = frames.encode_queue_full if waiter.session.reads_queue_full else frames.encode_timeout
+        self.send(waiter.session, encode(waiter.owner, key), "busy_overload")
+
+    def over_quota(self, waiter: Waiter, key: bytes, reason: str) -> None:
+        """Reply `B`, and count the refusal for the waiter's token."""
+        add_count(self._stats.quota_refusals, waiter.session.rights.name, 1)
+        self.busy(waiter, key, reason)
+
+    def not_leading(self, waiter: Waiter, key: bytes) -> None:
+        """Reply `V`, or `B` to a legacy client, which does not know `V`."""
+        encode = frames.encode_busy if waiter.op == frames.ACQUIRE else frames.encode_not_leading
+        self.send(waiter.session, encode(waiter.owner, key), "not_leading")
+
+    def result(self, request: Request, *, succeeded: bool) -> None:
+        """Reply `R`, `X` or `N` to a release, cancel or extension."""
+        if request.kind == RELEASE:
+            request.session.releases.pop(request.ident, None)
+        if not succeeded:
+            self.send(request.session, frames.encode_not_held(request.ident, request.key), "not_held")
+        elif request.kind == EXTEND:
+            self.send(request.session, frames.encode_extended(request.ident, request.key), "extended")
+        else:
+            reason = "cancelled" if request.kind == CANCEL else "released"
+            self.send(request.session, frames.encode_released(request.ident, request.key), reason)
+
+    def send(self, session: ManagerSession, frame: bytes, reason: str) -> None:
+        """Write any frame."""
+        self._stats.counters[reason] += 1
+        if not session.ended:
+            session.out.append(frame)
+            if not session.queued:
+                session.queued = True
+                self._dirty.append(session)
+
+
+def grants_in(out: Sequence[bytes]) -> list[tuple[int, bytes]]:
+    """Return (fencing token, key) for each grant among unsent reply frames.
+
+    Decoding the buffer when a session ends avoids a separate record per grant, which could go stale.
+    """
+    grants = [frames.grant_in(frame) for frame in out]
+    return [(grant[0], grant[2]) for grant in grants if grant is not None]
