@@ -20,8 +20,8 @@ from benchmarks.rawclient import connect, owner
 from benchmarks.sizing import HELD_S, WAIT_S, acquire_frame, ask_many
 from benchmarks.support.cluster import Serving, serving
 from benchmarks.systems.processes import cpu_ns
-from ticketing.admin.client import fetch_status
-from ticketing.admin.listing import fetch_locks
+from ticketing.operate.api_client.client import fetch_status
+from ticketing.operate.api_client.listing import fetch_locks
 from ticketing.protocol import frames
 from ticketing.reports.models import NodeStatus
 from ticketing.server.shell.loop_stats import WINDOW_NS

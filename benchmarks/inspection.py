@@ -12,7 +12,7 @@ from benchmarks.figure import Figure, print_figures
 from benchmarks.rawclient import RawSession, connect
 from benchmarks.sizing import acquire_frame, ask_many
 from benchmarks.support.cluster import Serving, serving
-from ticketing.admin.client import fetch_status
+from ticketing.operate.api_client.client import fetch_status
 from ticketing.protocol import frames
 
 LAST_LOCKS = 20

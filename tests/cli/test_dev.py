@@ -8,7 +8,7 @@ import pytest
 from tests.support.cli_process import TIMEOUT_S, Ticketing, alive, dev
 from tests.support.fake_admin import TOKEN, error, lock, node_status
 from tests.support.waiting import until_sync
-from ticketing.admin.client import AdminAccess
+from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.local.cluster import DevCluster, DevNode
 from ticketing.reports.models import NodeStatus, parse
 

@@ -13,8 +13,6 @@ import pytest
 from cryptography import x509
 
 from tests.support.cluster import as_if_upgraded
-from ticketing.admin.client import Reply
-from ticketing.admin.errors import AdminError
 from ticketing.config import replacement
 from ticketing.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
 from ticketing.config.credentials.named_files import remove_named
@@ -29,6 +27,8 @@ from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate import upgrade
+from ticketing.operate.api_client.client import Reply
+from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.credentials import named
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from tests.support.statuses import replies, voter
-from ticketing.admin.finding import failed
+from ticketing.operate.api_client.finding import failed
 from ticketing.operate.diagnostics import checks
 
 

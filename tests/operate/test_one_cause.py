@@ -6,12 +6,12 @@ import shlex
 import pytest
 
 from tests.support.statuses import outsider, replies, voter
-from ticketing.admin.client import AdminAccess, diagnose_replies
-from ticketing.admin.finding import failed
-from ticketing.admin.health import cluster_health
-from ticketing.admin.ports import wrong_port
 from ticketing.cli.commands.status_page import next_steps
 from ticketing.inputs.client_file import read_admin_file
+from ticketing.operate.api_client.client import AdminAccess, diagnose_replies
+from ticketing.operate.api_client.finding import failed
+from ticketing.operate.api_client.health import cluster_health
+from ticketing.operate.api_client.ports import wrong_port
 from ticketing.operate.diagnostics import checks
 from ticketing.reports.models import Member
 

@@ -7,8 +7,8 @@ import ssl
 import pytest
 
 from tests.support.tls_files import HOST, VALID, write_tls_files
-from ticketing.admin.trust import Trust
 from ticketing.client.options import tls
+from ticketing.operate.api_client.trust import Trust
 from ticketing.server.shell.net.tls import TlsStream, server_context
 
 LOGGER = logging.getLogger(__name__)

@@ -6,9 +6,9 @@ import unicodedata
 from hypothesis import given, settings
 
 from tests.support.statuses import corrupted, outsider, replies, voter
-from ticketing.admin.health import cluster_health
-from ticketing.admin.keys import display_key, with_token_name
 from ticketing.cli.commands import clock
+from ticketing.operate.api_client.health import cluster_health
+from ticketing.operate.api_client.keys import display_key, with_token_name
 from ticketing.reports.models import LockDetail, NodeStatus, parse
 
 

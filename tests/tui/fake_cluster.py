@@ -9,8 +9,8 @@ from urllib.parse import unquote
 
 from tests.support import fake_admin
 from tests.support.fake_admin import TOKEN, FakeAdmin, Request, error, member, node_status
-from ticketing.admin.client import AdminAccess, Reply
-from ticketing.admin.errors import AdminError
+from ticketing.operate.api_client.client import AdminAccess, Reply
+from ticketing.operate.api_client.errors import AdminError
 from ticketing.tui.model import ClusterView, NodeView
 
 FIRST_TOKEN = 1_883_295_221_547_008

@@ -123,7 +123,9 @@ def _(s):
 
 @scenario("locks revoke", 5)
 def _(s):
-    s.patch.setattr("ticketing.admin.leader.RETRY_S", 3600)  # No time is left for a second round.
+    s.patch.setattr(
+        "ticketing.operate.api_client.leader.RETRY_S", 3600
+    )  # No time is left for a second round.
     return _held(s, error(503, "indeterminate", "the leader changed"))
 
 

@@ -188,7 +188,7 @@ def test_request_is_retried_during_an_election(fake_admin: FakeAdmin, run_cli: R
 
 
 def test_redirect_to_an_untrusted_address_is_not_followed(fake_admin, run_cli, monkeypatch):
-    monkeypatch.setattr("ticketing.admin.client.AdminAccess.trusts", lambda *_: False)
+    monkeypatch.setattr("ticketing.operate.api_client.client.AdminAccess.trusts", lambda *_: False)
     fake_admin.on("GET", "/v1/locks/k", redirect(fake_admin, "node-3"), "node-1")
     fake_admin.on("GET", "/v1/locks/k", detail(), "node-2")
     assert run_cli("locks", "show", "k")[0] == 0

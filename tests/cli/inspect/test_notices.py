@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.support.statuses import replies, voter
-from ticketing.admin.health import cluster_health
+from ticketing.operate.api_client.health import cluster_health
 
 SILENT, PRESENT = {"clients": {"silent_ms": 15_000}}, {"clients": {"present_ms": 15_000}}
 STUCK = {"key": "stock/42", "name": "importer a 7", "held_ms": 240_000, "waiting": 9, "timeouts": 1_200}

@@ -9,8 +9,8 @@ import pytest
 
 from tests.cli.inspect.virtual_admin import VIEWER, VirtualAdmin
 from tests.support.waiting import until
-from ticketing.admin.client import AdminClient
-from ticketing.admin.events import EventFeed
+from ticketing.operate.api_client.client import AdminClient
+from ticketing.operate.api_client.events import EventFeed
 from ticketing.protocol import frames
 from ticketing.server.node.events import EVENTS_MAX
 from ticketing.units import MS, SECOND
@@ -215,7 +215,7 @@ async def test_grants_made_during_the_confirmation_are_not_revoked(cluster, monk
 
 
 async def test_following_events_survives_the_leader_and_repeats_nothing(cluster, monkeypatch):
-    monkeypatch.setattr("ticketing.admin.events.RETRY_S", 0.01)
+    monkeypatch.setattr("ticketing.operate.api_client.events.RETRY_S", 0.01)
     leader, seen = cluster.leader, []
     cluster.ask(cluster.client("job"), "before", lease=1)
     cluster.world.run(2 * SECOND)

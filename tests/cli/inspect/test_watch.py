@@ -6,12 +6,12 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.terminal import Shown, on_terminal, terminal
-from ticketing.admin.errors import AdminError
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.watch import interval, repeat
 from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.console.result import Result, warning
+from ticketing.operate.api_client.errors import AdminError
 
 
 @pytest.mark.parametrize(

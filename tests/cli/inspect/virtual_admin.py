@@ -7,7 +7,7 @@ import itertools
 
 from tests.server.node.fake_shell import OWNER, VirtualCluster
 from tests.support.cli_in_process import run
-from ticketing.admin.client import AdminAccess
+from ticketing.operate.api_client.client import AdminAccess
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
 from ticketing.reports.models import ProcessStatus

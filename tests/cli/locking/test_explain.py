@@ -24,7 +24,7 @@ def test_the_diagnosis_is_skipped_without_the_right_file_or_packages(fake_admin,
     assert with_diagnosis(failure, access()) is not failure
     assert with_diagnosis(failure, access(addrs=["other:1"])) is failure
     with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "ticketing.admin.client", None)
+        patch.setitem(sys.modules, "ticketing.operate.api_client.client", None)
         assert with_diagnosis(failure, access()) is failure
     Path("admin.toml").write_text("nonsense")
     assert with_diagnosis(failure, access()) is failure

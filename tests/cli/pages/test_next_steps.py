@@ -5,14 +5,14 @@ from dataclasses import replace
 import pytest
 
 from tests.support.statuses import outsider, replies, voter
-from ticketing.admin.client import diagnose_replies, site_of, statuses_of
-from ticketing.admin.health import cluster_health
 from ticketing.advice import HINT, NextStep, cmd, screen_of
 from ticketing.cli.commands.status_page import next_steps
 from ticketing.console.page.layout import Layout
 from ticketing.console.stages import describe_stage
 from ticketing.console.text import UNICODE, plain
 from ticketing.inputs.platforms import Site, UnfinishedChange
+from ticketing.operate.api_client.client import diagnose_replies, site_of, statuses_of
+from ticketing.operate.api_client.health import cluster_health
 from ticketing.reports.diagnosis import FORM_PRECONDITION, diagnose
 from ticketing.reports.models import Change
 from ticketing.reports.remedies import RestoreNode

@@ -25,7 +25,7 @@ _CLIENT_FILES = {"client_tokens": 0, "named_tokens": 1}
 """Which of the client's files has each kind of token."""
 _LOADED = """
 import json, pathlib
-from ticketing.admin.port_forward import stop_forwards
+from ticketing.operate.api_client.port_forward import stop_forwards
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.operate.credentials.reload import node_status
 root = next(filter(pathlib.Path.exists, map(pathlib.Path, ("ticketing-cluster", "."))))

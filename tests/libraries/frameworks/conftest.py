@@ -6,8 +6,8 @@ import pytest
 
 from tests.libraries.frameworks.harness import Processes
 from ticketing import TicketBroker
-from ticketing.admin.listing import fetch_locks
 from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.operate.api_client.listing import fetch_locks
 from ticketing.operate.lookup.settings import admin_access
 
 

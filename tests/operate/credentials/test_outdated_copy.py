@@ -10,10 +10,10 @@ from unittest import mock
 import pytest
 
 from tests.operate.credentials.hosts import NODES
-from ticketing.admin.client import AdminAccess
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
 from ticketing.inputs.client_file import read_admin_file
+from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.credentials.survey import OUTDATED
 from ticketing.server.shell.state_dir import StateLock

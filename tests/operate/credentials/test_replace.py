@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES, trusts
-from ticketing.admin.errors import AdminError
 from ticketing.config.credentials.certificate_files import host_names
 from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.config.edit import set_values
@@ -21,6 +20,7 @@ from ticketing.config.replacement import (
     unfinished_replacements,
 )
 from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.operate.api_client.errors import AdminError
 from ticketing.server.shell.state_dir import StateLock, read_state
 
 REPLACE = "node replace --node 2 --yes"
@@ -62,7 +62,7 @@ def test_move_updates_every_file_and_host(make_hosts, options):
 
 def test_a_resumed_move_warns_of_the_new_node_but_not_of_old_problems(hosts, monkeypatch):
     hosts.run(f"{REPLACE} --no-wait")
-    monkeypatch.setattr("ticketing.admin.clocks.fails_chrony_check", lambda _: True)
+    monkeypatch.setattr("ticketing.operate.api_client.clocks.fails_chrony_check", lambda _: True)
     assert hosts.run(REPLACE)["state"] == "done"
     assert [f"{name} cannot lead" in hosts.output for name in NODES] == [False, True, False]
 

@@ -12,9 +12,9 @@ import msgspec
 
 from tests.operate.membership.site import Host, Site
 from tests.server.node.fake_shell import OWNER
-from ticketing.admin.errors import AdminError
 from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.config.load import load_node
+from ticketing.operate.api_client.errors import AdminError
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import ClientHandshake
 from ticketing.server.admin.messages import error_response

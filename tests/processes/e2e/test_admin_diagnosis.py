@@ -3,7 +3,7 @@
 import json
 
 from tests.support.cluster import run_ticketing
-from ticketing.admin.client import AdminAccess, fetch_statuses, statuses_of
+from ticketing.operate.api_client.client import AdminAccess, fetch_statuses, statuses_of
 from ticketing.operate.polling import attempts
 from ticketing.reports.diagnosis import diagnose
 

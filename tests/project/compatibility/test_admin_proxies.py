@@ -6,8 +6,8 @@ import contextlib
 import pytest
 
 from ticketing import __version__
-from ticketing.admin import client, names, transport
-from ticketing.admin.client import AdminAccess, AdminClient
+from ticketing.operate.api_client import client, names, transport
+from ticketing.operate.api_client.client import AdminAccess, AdminClient
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 IDLE = b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"

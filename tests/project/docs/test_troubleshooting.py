@@ -12,8 +12,8 @@ import pytest
 from tests.support.findings import CASES, LIMIT, NOW_MS, cluster, third_member, words
 from tests.support.runbook import section
 from tests.support.statuses import replies, voter
-from ticketing.admin.health import cluster_health
 from ticketing.cli.commands.status_page import status_page
+from ticketing.operate.api_client.health import cluster_health
 
 
 def limited_by(code, *nodes, without=("node-1",)):

@@ -12,8 +12,8 @@ from tests.server.history.grants import at, found, set_free, write
 from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
 from tests.support.waiting import until
-from ticketing.admin.client import Reply
-from ticketing.admin.health import cluster_health
+from ticketing.operate.api_client.client import Reply
+from ticketing.operate.api_client.health import cluster_health
 from ticketing.reports.models import mentions
 from ticketing.server.history import worker
 from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER

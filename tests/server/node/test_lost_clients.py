@@ -5,7 +5,7 @@ from itertools import count, pairwise
 import pytest
 
 from tests.server.node.fake_shell import OWNER, formed
-from ticketing.admin.event_text import describe
+from ticketing.operate.api_client.event_text import describe
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights

@@ -9,7 +9,7 @@ import pytest
 
 import ticketing
 from tests.server.node.fake_shell import formed
-from ticketing.admin.stored_events import with_values
+from ticketing.operate.api_client.stored_events import with_values
 from ticketing.reports import audit
 from ticketing.reports.models import AuditAction, StreamEvent
 from ticketing.server.shell.log_text import _TEMPLATES, describe

@@ -28,7 +28,7 @@ with chart.changing(chart.Release.from_environment(), pathlib.Path("/admin/ticke
 """
 
 METRICS = """
-from ticketing.admin.client import run_blocking
+from ticketing.operate.api_client.client import run_blocking
 from ticketing.operate.lookup.settings import admin_access
 from ticketing.inputs.client_file import ConnectionFlags
 access = admin_access(ConnectionFlags(config="."))

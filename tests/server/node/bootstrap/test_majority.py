@@ -5,9 +5,9 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, configure, end_all, grant_many, kill, started, stop
 from tests.server.node.fake_shell import OWNER
-from ticketing.admin.client import Reply
-from ticketing.admin.health import cluster_health
-from ticketing.admin.power_cut import majority_outlook
+from ticketing.operate.api_client.client import Reply
+from ticketing.operate.api_client.health import cluster_health
+from ticketing.operate.api_client.power_cut import majority_outlook
 from ticketing.protocol import frames
 from ticketing.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.node import incarnation as features

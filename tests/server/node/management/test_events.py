@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster
-from ticketing.admin.event_text import describe
+from ticketing.operate.api_client.event_text import describe
 from ticketing.protocol import frames
 from ticketing.reports.models import StreamEvent, parse
 from ticketing.server.node.events import EVENTS_MAX, EventLog

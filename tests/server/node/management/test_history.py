@@ -9,8 +9,8 @@ import pytest
 from tests.server.node.fake_shell import OWNER, VirtualCluster
 from tests.server.node.management.scans import finish
 from tests.support.history_entries import entries_of
-from ticketing.admin.client import Reply
-from ticketing.admin.history import merged_history
+from ticketing.operate.api_client.client import Reply
+from ticketing.operate.api_client.history import merged_history
 from ticketing.protocol import frames
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.scan import Scan

@@ -17,8 +17,8 @@ from tests.server.node.membership.hosts import (
     spec_at,
     votes,
 )
-from ticketing.admin.client import Reply
-from ticketing.admin.health import cluster_health
+from ticketing.operate.api_client.client import Reply
+from ticketing.operate.api_client.health import cluster_health
 from ticketing.protocol import frames
 from ticketing.server.admin.status_json import status_json
 from ticketing.server.node.errors import CannotError

@@ -1,4 +1,4 @@
-"""What a node can tell about its clients' troubles. `ticketing.admin.notices` draws the conclusions.
+"""What a node can tell about its clients' troubles. `ticketing.operate.api_client.notices` draws the conclusions.
 
 Nothing here runs for a request, sends anything or affects a decision of the node.
 """
