@@ -27,8 +27,8 @@ from benchmarks.systems.processes import (
     python_module,
     wait_until,
 )
-from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.operate.api_client.client import call_all
+from ticketing.operate.config.directory.create import make_cluster, write_cluster
 from ticketing.operate.local.cluster import DevCluster
 
 WORKERS = 64

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 from benchmarks.systems.processes import HOST, PROJECT, ServerProcess
-from ticketing.config.directory.create import write_secret
-from ticketing.config.issuing import make_ca, make_node_certificate
+from ticketing.operate.config.directory.create import write_secret
+from ticketing.operate.config.issuing import make_ca, make_node_certificate
 
 LEASE_S = 30
 LockFactory = Callable[[str], Any]

@@ -9,8 +9,8 @@ from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.exit import run_command
 from ticketing.cli.options import AdminContext, Reason, Yes, new_app
-from ticketing.console.errors import CommandFailed, ExitCode
-from ticketing.console.result import Note, Result, warning
+from ticketing.operate.console.errors import CommandFailed, ExitCode
+from ticketing.operate.console.result import Note, Result, warning
 from tools import cli_reference
 
 

@@ -9,8 +9,8 @@ from tests.cli.nodes.restarting import RestartingNodes, transfers_to
 from tests.cli.scenarios import Scenarios
 from tests.support.fake_admin import error
 from ticketing.client import Holder, KeyState, LockTimeout, TicketError
-from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
+from ticketing.operate.console.errors import CommandFailed, ExitCode
 from ticketing.operate.local.bench_load import Samples, report
 
 scenario = Scenarios(

@@ -6,7 +6,7 @@ import yaml
 from typer.testing import CliRunner
 
 from ticketing.cli.commands.deploy import app
-from ticketing.config.directory.create import plan_cluster, write_cluster
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 
 
 def pod_hosts(count=3, suffix="ticketing.default.svc.cluster.local"):

@@ -13,22 +13,22 @@ import pytest
 from cryptography import x509
 
 from tests.support.cluster import as_if_upgraded
-from ticketing.config import replacement
-from ticketing.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
-from ticketing.config.credentials.named_files import remove_named
-from ticketing.config.credentials.revisions import record_revision
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.issuing import make_ca, make_node_certificate
-from ticketing.config.load import load_node
-from ticketing.config.models import CLIENT, NamedToken
-from ticketing.config.revision import read_revision
-from ticketing.console.errors import CommandFailed
 from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate import upgrade
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config import replacement
+from ticketing.operate.config.credentials.certificate_files import host_names, renew_certificates, signing_ca
+from ticketing.operate.config.credentials.named_files import remove_named
+from ticketing.operate.config.credentials.revisions import record_revision
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.issuing import make_ca, make_node_certificate
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.models import CLIENT, NamedToken
+from ticketing.operate.config.revision import read_revision
+from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.credentials import named
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints
@@ -478,7 +478,7 @@ def test_certificates_are_renewed_without_nodes_and_without_unfinished_edits(
 ):
     cluster = namespace.start_pod(gateway=True, gateway_hosts=["locks-gateway"])
     with monkeypatch.context() as short:
-        short.setattr("ticketing.config.issuing.NODE_DAYS", days)
+        short.setattr("ticketing.operate.config.issuing.NODE_DAYS", days)
         renew(cluster)
     (cluster.root / "node-1/node.toml").write_text("a draft")
     namespace.run_once()

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from tests.deploy.generate import deploy, init, pod_hosts, refusal
-from ticketing.config.load import load_node
+from ticketing.operate.config.load import load_node
 
 TARGETS = ("systemd", "compose", "kubernetes --image test", "monitoring")
 

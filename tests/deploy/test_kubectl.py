@@ -10,16 +10,16 @@ import yaml
 from tests.deploy.generate import init, manifests, pod_hosts
 from tests.support.fake_admin import node_status
 from ticketing.cli.main import main
-from ticketing.config.credentials.revisions import credentials_of
-from ticketing.config.credentials.standing import View
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
 from ticketing.deploy.kubernetes import kubectl as publisher
 from ticketing.inputs.platforms import Pod
 from ticketing.operate.api_client import port_forward
 from ticketing.operate.api_client.client import AdminAccess, fetch_status
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config.credentials.revisions import credentials_of
+from ticketing.operate.config.credentials.standing import View
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
 from ticketing.operate.credentials import survey
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.diagnostics import checks

@@ -13,8 +13,8 @@ from yarl import URL
 from tests.support.cli_process import TIMEOUT_S, Ticketing
 from tests.support.needs import missing
 from tests.support.waiting import eventually
-from ticketing.config.directory.create import make_cluster, write_cluster
 from ticketing.operate.api_client.client import call_all
+from ticketing.operate.config.directory.create import make_cluster, write_cluster
 from ticketing.server.node.settings import NodeSpec
 
 

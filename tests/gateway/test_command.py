@@ -14,7 +14,7 @@ from tests.support.cli_in_process import run
 from tests.support.cli_process import TIMEOUT_S, Ticketing, dev
 from tests.support.tls_files import delegate
 from tests.support.waiting import eventually
-from ticketing.config.directory.create import make_cluster
+from ticketing.operate.config.directory.create import make_cluster
 from ticketing.operate.local.cluster import DevCluster
 
 pytestmark = pytest.mark.process

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.fake_admin import node_status
 from tests.support.statuses import replies, voter
-from ticketing.console.errors import CommandFailed
 from ticketing.operate.api_client.health import cluster_health
+from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.restart import harm
 
 FAULTS = {

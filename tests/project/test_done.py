@@ -18,7 +18,7 @@ from tests.deploy.generate import init, pod_hosts
 from tests.operate.credentials.hosts import Hosts
 from tests.support.fake_admin import error, lock, node_status
 from ticketing.client import TicketError
-from ticketing.console.errors import CommandFailed, ExitCode
+from ticketing.operate.console.errors import CommandFailed, ExitCode
 from ticketing.reports.models import PAGE_MAX
 from tools.cli_reference import contexts
 

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.server.scripted import scripted_server
-from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.config.load import load_node
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
+from ticketing.operate.config.load import load_node
 from ticketing.server.shell.state_dir import StateLock
 
 

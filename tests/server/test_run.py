@@ -22,8 +22,8 @@ import msgspec
 import pytest
 
 from tests.server.scripted import ScriptedNode, settings_for
-from ticketing.config.directory.create import make_cluster, write_cluster
-from ticketing.config.load import LoadedNode, load_node
+from ticketing.operate.config.directory.create import make_cluster, write_cluster
+from ticketing.operate.config.load import LoadedNode, load_node
 from ticketing.operate.local.cluster import free_ports
 from ticketing.protocol.fields import split_address
 from ticketing.server.node.management.commands import Commands

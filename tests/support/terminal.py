@@ -15,8 +15,8 @@ from rich.text import Text
 
 from tests.support.cluster import COMMAND, environment
 from ticketing.cli.main import main
-from ticketing.console.ownership import Ownership
 from ticketing.operate import confirm
+from ticketing.operate.console.ownership import Ownership
 
 
 @dataclass

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ticketing.cli.main import main
-from ticketing.console.terminal import can_draw, glyphs_for
-from ticketing.console.text import ASCII, UNICODE, Glyphs
+from ticketing.operate.console.terminal import can_draw, glyphs_for
+from ticketing.operate.console.text import ASCII, UNICODE, Glyphs
 
 ADMIN = """
 token = "x"

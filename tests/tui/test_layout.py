@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from ticketing.console.text import ASCII, UNICODE, Cell, plain
+from ticketing.operate.console.text import ASCII, UNICODE, Cell, plain
 from ticketing.tui.render.columns import Column, column_widths, header_line, row_line
 from ticketing.tui.render.layout import HEIGHT_MIN, WIDTH_MIN, border_lines, panel_heights
 from ticketing.tui.render.locks import (

@@ -4,7 +4,7 @@ import pytest
 
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock
 from tests.tui.harness import run_dashboard
-from ticketing.console.text import width_of
+from ticketing.operate.console.text import width_of
 from ticketing.tui.render.names import shorten
 
 

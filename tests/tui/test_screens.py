@@ -8,8 +8,8 @@ import pytest
 from tests.support import golden
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, contended
 from tests.tui.harness import WALL_MS, run_dashboard
-from ticketing.console.text import ASCII, UNICODE
 from ticketing.operate.api_client.events import EventFeed
+from ticketing.operate.console.text import ASCII, UNICODE
 from ticketing.tui.events import EventLog
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.frame import frame

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 import pytest
 
 from ticketing.cli.commands.locks.period import parse_period, parse_time
-from ticketing.console.cells import utc
-from ticketing.console.errors import CommandFailed
+from ticketing.operate.console.cells import utc
+from ticketing.operate.console.errors import CommandFailed
 
 NOW = datetime(2027, 1, 15, 9, tzinfo=UTC)
 SPELLINGS = {

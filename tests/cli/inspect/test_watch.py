@@ -9,9 +9,9 @@ from tests.support.terminal import Shown, on_terminal, terminal
 from ticketing.cli.arguments import Invocation
 from ticketing.cli.context import Context
 from ticketing.cli.watch import interval, repeat
-from ticketing.console.errors import CommandFailed, ExitCode
-from ticketing.console.result import Result, warning
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.console.errors import CommandFailed, ExitCode
+from ticketing.operate.console.result import Result, warning
 
 
 @pytest.mark.parametrize(

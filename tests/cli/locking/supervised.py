@@ -13,7 +13,7 @@ from ticketing.cli.locking import process_tree
 from ticketing.cli.locking.lease_watch import Job
 from ticketing.cli.locking.signal_relay import SignalRelay
 from ticketing.cli.locking.supervisor import Supervisor
-from ticketing.console.errors import report_error
+from ticketing.operate.console.errors import report_error
 
 
 class FakeTicket:

@@ -19,9 +19,9 @@ from tests.support.threaded_server import ThreadedServer
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, QueueFull, ServerBusy, TicketError, Unavailable
 from ticketing.client.net.pool import AUTH_FAILED
-from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.console.errors import CommandFailed, ExitCode
 from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
+from ticketing.operate.console.errors import CommandFailed, ExitCode
 
 
 @pytest.mark.parametrize("source", ["--token-file", "TICKETING_TOKEN", "/etc/ticketing/client.toml"])

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cli_process import Ticketing
-from ticketing.config.directory.create import write_cluster
+from ticketing.operate.config.directory.create import write_cluster
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.local.processes import node_pid
 

@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 
 from tests.support.fake_admin import node_status
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.directory.records import PendingReplacement
 from ticketing.operate.api_client.client import Reply
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.directory.records import PendingReplacement
 from ticketing.operate.local import startup
 from ticketing.operate.local.nodes import LocalNodes
 from ticketing.server.shell.state_dir import StateLock

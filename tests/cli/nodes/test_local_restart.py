@@ -15,7 +15,7 @@ from tests.support.needs import missing
 from tests.support.new_user import public_python
 from tests.support.waiting import until_sync
 from ticketing.cli.commands.node import restart
-from ticketing.config.directory.journal import lock_directory
+from ticketing.operate.config.directory.journal import lock_directory
 
 pytestmark = pytest.mark.process
 START = ("node", "start", "--all", "--detach")

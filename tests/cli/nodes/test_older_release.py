@@ -8,9 +8,9 @@ from tests.support.cluster import as_if_upgraded, checkout
 from tests.support.releases import RELEASES
 from tests.support.sampling import sample
 from tests.support.waiting import until_sync
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.load import load_node
-from ticketing.config.replacement import unfinished_changes
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.replacement import unfinished_changes
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 REPLACE = ("node", "replace", "--node", "2", "--yes")

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.config.directory.create import make_cluster, plan_cluster, write_cluster
-from ticketing.config.edit import set_values
-from ticketing.console.errors import CommandFailed
+from ticketing.operate.config.directory.create import make_cluster, plan_cluster, write_cluster
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.local.cluster import free_ports
 from ticketing.operate.local.processes import _detached, node_pid, start_detached
 from ticketing.server.node.settings import NodeSpec

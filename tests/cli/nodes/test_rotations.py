@@ -14,9 +14,9 @@ from tests.support.cli_process import TIMEOUT_S
 from tests.support.needs import missing
 from tests.support.runbook import examples
 from tests.support.waiting import until_sync
-from ticketing.config.load import load_node
-from ticketing.config.node_access import access_from_node
 from ticketing.inputs.client_file import read_admin_file
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.node_access import access_from_node
 from ticketing.operate.local.log_file import FORMAT_FILE, LOG, format_after_restart
 from ticketing.operate.lookup.admin_file import current_settings
 

@@ -6,7 +6,7 @@ from tests.support.golden import assert_golden
 from tests.support.statuses import replies, voter
 from tests.support.terminal import terminal
 from ticketing.cli.commands.doctor import report
-from ticketing.console.result import print_result
+from ticketing.operate.console.result import print_result
 from ticketing.operate.diagnostics import checks
 
 

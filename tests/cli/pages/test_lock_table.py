@@ -3,8 +3,8 @@
 import pytest
 
 from ticketing.cli.commands.locks.text import lock_block
-from ticketing.console.page.layout import Layout
-from ticketing.console.text import UNICODE, plain
+from ticketing.operate.console.page.layout import Layout
+from ticketing.operate.console.text import UNICODE, plain
 from ticketing.reports.models import Lock
 
 

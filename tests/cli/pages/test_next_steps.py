@@ -7,12 +7,12 @@ import pytest
 from tests.support.statuses import outsider, replies, voter
 from ticketing.advice import HINT, NextStep, cmd, screen_of
 from ticketing.cli.commands.status_page import next_steps
-from ticketing.console.page.layout import Layout
-from ticketing.console.stages import describe_stage
-from ticketing.console.text import UNICODE, plain
 from ticketing.inputs.platforms import Site, UnfinishedChange
 from ticketing.operate.api_client.client import diagnose_replies, site_of, statuses_of
 from ticketing.operate.api_client.health import cluster_health
+from ticketing.operate.console.page.layout import Layout
+from ticketing.operate.console.stages import describe_stage
+from ticketing.operate.console.text import UNICODE, plain
 from ticketing.reports.diagnosis import FORM_PRECONDITION, diagnose
 from ticketing.reports.models import Change
 from ticketing.reports.remedies import RestoreNode

@@ -6,8 +6,8 @@ from tests.support.terminal import on_terminal, terminal
 from ticketing.advice import HINT, Selection, cmd
 from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.main import main
-from ticketing.console import errors
-from ticketing.console.errors import addressing
+from ticketing.operate.console import errors
+from ticketing.operate.console.errors import addressing
 
 pytestmark = pytest.mark.usefixtures("isolated")
 

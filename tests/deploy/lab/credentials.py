@@ -26,7 +26,7 @@ _CLIENT_FILES = {"client_tokens": 0, "named_tokens": 1}
 _LOADED = """
 import json, pathlib
 from ticketing.operate.api_client.port_forward import stop_forwards
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.credentials.reload import node_status
 root = next(filter(pathlib.Path.exists, map(pathlib.Path, ("ticketing-cluster", "."))))
 print(json.dumps([node_status(node).process.loaded for node in ClusterDirectory(root).nodes()]))

@@ -13,7 +13,6 @@ import pytest
 from tests.support.certificates import make_authority
 from tests.support.client_steps import slow_name_server
 from tests.support.fake_admin import TOKEN, error, running
-from ticketing.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.api_client.client import (
     AdminAccess,
     AdminClient,
@@ -24,6 +23,7 @@ from ticketing.operate.api_client.client import (
 )
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.leader import LeaderClient
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 
 
 @pytest.fixture

@@ -8,8 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from ticketing.console.text import ASCII, UNICODE, plain
-from ticketing.console.usage_picture import picture
 from ticketing.operate.api_client.history_export import merge_pages
 from ticketing.operate.api_client.usage import figures, groups, reading
 from ticketing.operate.api_client.usage.figures import (
@@ -21,6 +19,8 @@ from ticketing.operate.api_client.usage.figures import (
     figures_of,
 )
 from ticketing.operate.api_client.usage.groups import Chunk, Groups
+from ticketing.operate.console.text import ASCII, UNICODE, plain
+from ticketing.operate.console.usage_picture import picture
 from ticketing.reports.models import Ends, HistoryEvent, UsagePage, Use
 
 

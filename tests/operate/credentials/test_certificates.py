@@ -6,11 +6,11 @@ import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, trusts
 from tests.support.tls_files import CA, CA_USAGE, delegate, issue, pem, write_tls_files
-from ticketing.config.credentials import ca_files
-from ticketing.config.credentials.certificate_files import load_certificates
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
+from ticketing.operate.config.credentials import ca_files
+from ticketing.operate.config.credentials.certificate_files import load_certificates
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
 from ticketing.operate.diagnostics import checks
 
 NODE_1 = "--dir ticketing-cluster/node-1"
@@ -52,7 +52,7 @@ def test_renew_replaces_the_key_and_keeps_the_names(hosts):
 
 
 def test_a_fresh_short_certificate_fails_only_an_explicit_threshold(hosts, monkeypatch):
-    monkeypatch.setattr("ticketing.config.issuing.NODE_DAYS", 1)
+    monkeypatch.setattr("ticketing.operate.config.issuing.NODE_DAYS", 1)
     hosts.run("cert renew")
     hosts.run("cert show --check")
     hosts.run("cert show --check --days 30", 9)

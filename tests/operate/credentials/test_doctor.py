@@ -14,13 +14,13 @@ from tests.support.fake_admin import FakeAdmin, Reply, Request, error, node_stat
 from tests.support.threaded_server import ThreadedServer
 from tests.support.tls_files import HOST, INVALID, VALID, write_tls_files
 from ticketing.client.net.reasons import CHECK_PORT
-from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.config.load import load_node
 from ticketing.inputs.client_file import Access, read_admin_file
 from ticketing.operate.api_client.client import AdminAccess, diagnose_replies
 from ticketing.operate.api_client.client import Reply as NodeReply
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.finding import Finding, failed
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
+from ticketing.operate.config.load import load_node
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.diagnostics import checks
 from ticketing.operate.diagnostics.port_probe import Probe, probe

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.config.load import load_node
+from ticketing.operate.config.load import load_node
 
 REPLACE = "node replace --node 2 --yes"
 START_S = 1_735_689_600

@@ -8,10 +8,10 @@ import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from tests.support.cli_in_process import exported_secret
-from ticketing.config.credentials.secret_files import KINDS
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
 from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.config.credentials.secret_files import KINDS
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
 from ticketing.operate.diagnostics import checks
 from ticketing.protocol.rights import Rights
 

@@ -10,10 +10,10 @@ from unittest import mock
 import pytest
 
 from tests.operate.credentials.hosts import NODES
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
 from ticketing.inputs.client_file import read_admin_file
 from ticketing.operate.api_client.client import AdminAccess
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.credentials.survey import OUTDATED
 from ticketing.server.shell.state_dir import StateLock
@@ -214,7 +214,7 @@ def test_own_later_change_does_not_hide_the_missed_one(hosts, edit, command):
 
 def test_copies_stay_distinct_after_a_clock_was_ahead(hosts):
     next_year = SimpleNamespace(time_ns=lambda: time.time_ns() + 365 * 86_400 * 10**9)
-    with mock.patch("ticketing.config.credentials.revisions.time", next_year):
+    with mock.patch("ticketing.operate.config.credentials.revisions.time", next_year):
         hosts.run("token add --name early")
     miss(hosts, REVOKE)
     hosts.run("token add --name reports --files-only")

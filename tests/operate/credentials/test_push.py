@@ -6,7 +6,7 @@ import pytest
 
 from tests.operate.credentials.hosts import NODES
 from tests.support.tls_files import write_tls_files
-from ticketing.config.edit import set_values
+from ticketing.operate.config.edit import set_values
 from ticketing.server.shell.state_dir import StateLock
 
 

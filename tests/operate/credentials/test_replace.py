@@ -6,12 +6,14 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES, trusts
-from ticketing.config.credentials.certificate_files import host_names
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
-from ticketing.config.node_list import moved_ssh_destination
-from ticketing.config.replacement import (
+from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config.credentials.certificate_files import host_names
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.node_list import moved_ssh_destination
+from ticketing.operate.config.replacement import (
     adopt,
     default_folder,
     prepare,
@@ -19,8 +21,6 @@ from ticketing.config.replacement import (
     unfinished_changes,
     unfinished_replacements,
 )
-from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.operate.api_client.errors import AdminError
 from ticketing.server.shell.state_dir import StateLock, read_state
 
 REPLACE = "node replace --node 2 --yes"

@@ -7,12 +7,12 @@ import pytest
 import yaml
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.config.credentials.certificate_files import host_names
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
-from ticketing.config.replacement import unfinished_changes
 from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.operate.config.credentials.certificate_files import host_names
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.replacement import unfinished_changes
 
 GROW = "resize --nodes 5 --host d.example --host e.example --yes"
 SHRINK = "resize --nodes 3 --remove 1 --remove node-4 --yes"

@@ -21,12 +21,12 @@ import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, trusts
 from tests.support.sampling import sample
-from ticketing.config.credentials.certificate_files import load_certificates
-from ticketing.config.credentials.secret_files import KINDS, by_fingerprint
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.load import load_node
-from ticketing.config.replacement import unfinished_changes
 from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.config.credentials.certificate_files import load_certificates
+from ticketing.operate.config.credentials.secret_files import KINDS, by_fingerprint
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.replacement import unfinished_changes
 
 pytestmark = pytest.mark.slow
 

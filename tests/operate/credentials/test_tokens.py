@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.config.credentials.secret_files import KINDS
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
 from ticketing.inputs.client_file import read_client_file
+from ticketing.operate.config.credentials.secret_files import KINDS
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
 from ticketing.server.shell.fingerprints import fingerprint
 
 NODE_1 = "--dir ticketing-cluster/node-1"

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.diagnostics.checks import unfinished_operations
 from ticketing.server.shell.state_dir import StateLock
 
@@ -208,7 +208,7 @@ def test_bookkeeping_that_cannot_be_replaced(hosts, monkeypatch):
             raise OSError(errno.EBUSY, "Device or resource busy")
         hosts._write(path, *arguments, **options)
 
-    monkeypatch.setattr("ticketing.config.edit.write_atomically", write)
+    monkeypatch.setattr("ticketing.operate.config.edit.write_atomically", write)
     revoke(hosts, "cannot write")
 
 

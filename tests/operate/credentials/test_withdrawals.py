@@ -9,9 +9,9 @@ from unittest import mock
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.deploy.kubernetes import CHART_VALUES
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.credentials import reload, rollout
 from ticketing.operate.remote import ssh
 

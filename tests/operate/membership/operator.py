@@ -8,8 +8,8 @@ import re
 import shutil
 from pathlib import Path
 
-from ticketing.config.directory.cluster import ClusterDirectory
 from ticketing.inputs.client_file import read_admin_file
+from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.diagnostics.checks import unfinished_operations
 from ticketing.units import SECOND
 

@@ -22,17 +22,17 @@ import pytest
 
 from tests.server.node.fake_shell import FakeLink, Machine, World
 from ticketing.cli.main import main
-from ticketing.config import check, edit, load
-from ticketing.config.credentials.certificate_files import host_names, load_certificates
-from ticketing.config.directory.journal import digest
-from ticketing.config.replacement import read_command
-from ticketing.console.errors import CommandFailed
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.layout import OPERATIONS_FILE
 from ticketing.inputs.lines import find_lines
 from ticketing.operate.api_client.client import AdminClient, Reply
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config import check, edit, load
+from ticketing.operate.config.credentials.certificate_files import host_names, load_certificates
+from ticketing.operate.config.directory.journal import digest
+from ticketing.operate.config.replacement import read_command
+from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.remote.ssh import RemoteFiles
 from ticketing.server.admin.members import MemberRoutes

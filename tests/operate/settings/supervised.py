@@ -12,9 +12,9 @@ import msgspec
 
 from tests.operate.membership.site import Host, Site
 from tests.server.node.fake_shell import OWNER
-from ticketing.config.directory.create import plan_cluster, write_cluster
-from ticketing.config.load import load_node
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config.directory.create import plan_cluster, write_cluster
+from ticketing.operate.config.load import load_node
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import ClientHandshake
 from ticketing.server.admin.messages import error_response
@@ -151,7 +151,9 @@ def serving(directory, prepare=lambda root: None):
     with (
         site.installed(),
         mock.patch("ticketing.operate.polling.time", clock),
-        mock.patch("ticketing.config.node_settings.load_node", load_node),  # The site's cache takes no draft.
+        mock.patch(
+            "ticketing.operate.config.node_settings.load_node", load_node
+        ),  # The site's cache takes no draft.
         mock.patch("ticketing.operate.settings.load_node", load_node),
     ):
         assert site.run("config push") == 0

@@ -15,10 +15,10 @@ import pytest
 import tomli_w
 
 from tests.operate.settings.supervised import serving
-from ticketing.config.load import load_node
-from ticketing.config.models import ClusterTable, NodeFile, NodeTable
-from ticketing.config.node_settings import restoring, settings_of
 from ticketing.inputs.problems import ConfigError
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.models import ClusterTable, NodeFile, NodeTable
+from ticketing.operate.config.node_settings import restoring, settings_of
 from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.units import SECOND
 

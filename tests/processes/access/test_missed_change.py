@@ -9,11 +9,11 @@ from tests.support.cli_in_process import exported_secret, run
 from tests.support.raw_http import request
 from tests.support.waiting import eventually
 from tests.support.wire import SessionClosedError
-from ticketing.config.credentials.revisions import record_revision
-from ticketing.config.directory.cluster import ClusterDirectory
-from ticketing.config.edit import set_values
-from ticketing.config.load import load_node
-from ticketing.config.revision import read_revision, with_revision
+from ticketing.operate.config.credentials.revisions import record_revision
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
+from ticketing.operate.config.revision import read_revision, with_revision
 
 
 def recorded(directory):

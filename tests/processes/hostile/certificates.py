@@ -13,7 +13,7 @@ from tests.processes.hostile.peer_port import impostor, run_handshake, secret_of
 from tests.processes.hostile.probes import LogReader
 from tests.support.cluster import wait_status
 from tests.support.waiting import until
-from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
+from ticketing.operate.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 from ticketing.server.node.peers.handshake import LinkFailure, Refusal
 
 HOSTS = ("127.0.0.1", "localhost")

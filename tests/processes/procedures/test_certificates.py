@@ -13,9 +13,9 @@ from tests.support.cluster import Cluster, CommandResult, NodeProcess, run_ticke
 from tests.support.fixtures import MakeCluster, OpenSession
 from tests.support.waiting import until, until_async
 from ticketing import TicketBroker
-from ticketing.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 from ticketing.operate.api_client.client import AdminAccess, call
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config.issuing import NODE_DAYS, Pem, make_ca, make_node_certificate
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

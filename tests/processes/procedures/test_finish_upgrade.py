@@ -14,7 +14,7 @@ from tests.processes.procedures.released_program import held_locks, take_weighte
 from tests.support.cluster import PROJECT, as_if_upgraded, run_ticketing, wait_status
 from tests.support.releases import LAST_RELEASE, RELEASES, restart
 from ticketing import TicketError
-from ticketing.config.edit import set_values
+from ticketing.operate.config.edit import set_values
 from ticketing.server.node.peers.handshake import Refusal
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

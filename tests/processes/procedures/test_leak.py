@@ -17,9 +17,9 @@ from tests.support.runbook import commands
 from tests.support.waiting import until, until_async
 from tests.support.wire import SessionClosedError, WireSession
 from ticketing import TicketBroker
-from ticketing.config.credentials.certificate_files import signing_ca
-from ticketing.config.issuing import make_node_certificate
-from ticketing.config.load import load_node
+from ticketing.operate.config.credentials.certificate_files import signing_ca
+from ticketing.operate.config.issuing import make_node_certificate
+from ticketing.operate.config.load import load_node
 from ticketing.protocol.fields import split_address
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -7,10 +7,10 @@ import pytest
 
 from tests.processes.procedures.sshd import SERVICE_UID, running_sshd
 from tests.support.needs import missing
-from ticketing.config.directory.journal import digest
-from ticketing.config.external import Pair
-from ticketing.console.errors import CommandFailed
 from ticketing.inputs.client_models import PushTable
+from ticketing.operate.config.directory.journal import digest
+from ticketing.operate.config.external import Pair
+from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.remote.host_certificate import Request, make_folders, remote_problem
 from ticketing.operate.remote.ssh import Target, inspect, read, write
 

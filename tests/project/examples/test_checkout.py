@@ -15,8 +15,8 @@ from examples.seat_booking import HOLD_S, Sales, cancel, hold, pay
 from tests.project.examples.booking import recorded_sales, service
 from tests.support.providers import Stripe
 from tests.support.waiting import eventually
-from ticketing.config.edit import set_values
 from ticketing.fencing import StaleTokenError, advance_mark
+from ticketing.operate.config.edit import set_values
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.testing import TemporaryNode
 

@@ -1,4 +1,4 @@
-"""A node's settings. `ticketing.config` loads and validates them."""
+"""A node's settings. `ticketing.operate.config` loads and validates them."""
 
 import hashlib
 import json

@@ -8,7 +8,7 @@ import pytest
 
 from tests.deploy.lab.kubernetes.operator import ADMIN, CHANGE, CHART, SMALL, is_ready, own_namespace
 from tests.deploy.lab.machines import wait_for
-from ticketing.config.issuing import make_ca, make_node_certificate
+from ticketing.operate.config.issuing import make_ca, make_node_certificate
 
 INSTALL = f"helm install ticketing {CHART} --set image=registry.example/ticketing:1 {SMALL}"
 UPGRADE = f"{CHANGE} --wait"
@@ -18,7 +18,7 @@ ONE_WORKER = r"--set 'nodeSelector.kubernetes\.io/hostname=worker-5'"
 SHORT_CERTIFICATES = """
 import pathlib, time
 from ticketing.operate.kubernetes import chart_directory as chart
-from ticketing.config import issuing
+from ticketing.operate.config import issuing
 issuing.NODE_DAYS = 45 / 86400
 with chart.changing(chart.Release.from_environment(), pathlib.Path("/admin/ticketing-cluster")) as cluster:
     chart.renew(cluster)
