@@ -13,8 +13,6 @@ import pytest
 from cryptography import x509
 
 from tests.support.cluster import as_if_upgraded
-from ticketing.deploy.kubernetes import CHART_VALUES, api, secrets, store
-from ticketing.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.inputs.problems import ConfigError
 from ticketing.operate import upgrade
 from ticketing.operate.api_client.client import Reply
@@ -32,6 +30,8 @@ from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.credentials import named
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints
+from ticketing.operate.deploy.kubernetes import CHART_VALUES, api, secrets, store
+from ticketing.operate.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
 from ticketing.reports.diagnosis import ClusterState, Diagnosis
 from ticketing.server.node.settings import NodeList

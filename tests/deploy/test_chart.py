@@ -13,12 +13,12 @@ from tests.deploy.generate import init, manifests, pod_hosts
 from tests.support.needs import missing
 from tests.support.packages import dist
 from tests.support.source_tree import PROJECT
-from ticketing.deploy.files import render
-from ticketing.deploy.kubernetes import api
-from ticketing.deploy.kubernetes.pods import Workload
-from ticketing.deploy.kubernetes.release import Release
-from ticketing.deploy.monitoring import RUNBOOKS
 from ticketing.operate.config.models import NodeFile
+from ticketing.operate.deploy.files import render
+from ticketing.operate.deploy.kubernetes import api
+from ticketing.operate.deploy.kubernetes.pods import Workload
+from ticketing.operate.deploy.kubernetes.release import Release
+from ticketing.operate.deploy.monitoring import RUNBOOKS
 
 pytestmark = pytest.mark.slow
 

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 lazy import kubernetes_validate
 
 from tests.deploy.generate import deploy, init, manifests, pod_hosts
-from ticketing.deploy.files import render
 from ticketing.operate.config.credentials.revisions import record_revision
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values
 from ticketing.operate.config.load import load_node
 from ticketing.operate.config.models import NamedToken
 from ticketing.operate.credentials.named import store
+from ticketing.operate.deploy.files import render
 from ticketing.protocol.rights import Rights
 from ticketing.server.node.state.initial import permit_is_fresh
 from ticketing.server.shell.state_dir import read_state

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ticketing.deploy.kubernetes.pods import NodePod, NodeSet
-from ticketing.deploy.kubernetes.release import Release, ReleaseState, Settings
 from ticketing.operate.api_client.client import Reply
+from ticketing.operate.deploy.kubernetes.pods import NodePod, NodeSet
+from ticketing.operate.deploy.kubernetes.release import Release, ReleaseState, Settings
 from ticketing.operate.kubernetes import pre_stop
 from ticketing.operate.kubernetes.admin_plan import Memory, Observation, SizeStep, decide, decide_size
 

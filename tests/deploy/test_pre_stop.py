@@ -13,10 +13,10 @@ import pytest
 
 from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
-from ticketing.deploy.kubernetes import api
-from ticketing.deploy.kubernetes.pods import NodePod, NodeSet, Workload
 from ticketing.operate.api_client.client import AdminAccess, Reply
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.deploy.kubernetes import api
+from ticketing.operate.deploy.kubernetes.pods import NodePod, NodeSet, Workload
 from ticketing.operate.kubernetes import pre_stop
 
 WAIT_S, FUTILE_S = 100, pre_stop.FUTILE_S

@@ -1,1 +1,1 @@
-"""Generates deployment files from a cluster directory and the files in `templates/`."""
+"""The Helm chart, and the templates that `ticketing.operate.deploy` fills in. This package has no code."""

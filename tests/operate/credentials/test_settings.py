@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.deploy.kubernetes import CHART_VALUES
-from ticketing.deploy.kubernetes.release import Release, Settings
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.load import load_node
+from ticketing.operate.deploy.kubernetes import CHART_VALUES
+from ticketing.operate.deploy.kubernetes.release import Release, Settings
 from ticketing.operate.settings import change_setting
 
 

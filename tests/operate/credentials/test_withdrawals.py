@@ -9,10 +9,10 @@ from unittest import mock
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.deploy.kubernetes import CHART_VALUES
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.credentials import reload, rollout
+from ticketing.operate.deploy.kubernetes import CHART_VALUES
 from ticketing.operate.remote import ssh
 
 pytestmark = pytest.mark.slow
@@ -213,7 +213,7 @@ def test_finished_removal_succeeds_although_the_secret_cannot_be_stored_again(ho
     hosts.run(ADD)
     publish = mock.Mock(side_effect=[True, AdminError("kubernetes", "cannot reach the Kubernetes API")])
     monkeypatch.setenv(CHART_VALUES, "{}")
-    monkeypatch.setattr("ticketing.deploy.kubernetes.store.publish", publish)
+    monkeypatch.setattr("ticketing.operate.deploy.kubernetes.store.publish", publish)
     hosts.refuses(f"{REVOKE} --files-only", 2)
     assert list(hosts.run(REVOKE))[:4] == ["kind", "name", "fingerprints", "changed"]
     assert "cannot reach the Kubernetes API" in hosts.output

@@ -7,8 +7,8 @@ import yaml
 
 from tests.support.new_user import PROJECT
 from tests.support.runbook import section
-from ticketing.deploy.files import render
-from ticketing.deploy.monitoring import RUNBOOKS
+from ticketing.operate.deploy.files import render
+from ticketing.operate.deploy.monitoring import RUNBOOKS
 from ticketing.reports.audit import Code
 from ticketing.reports.diagnosis import ClusterState
 

@@ -13,7 +13,7 @@ from ticketing.operate.kubernetes.pre_stop import FUTILE_S
 
 POD = "ticketing-node-3"
 SCRIPT = """
-from ticketing.deploy.kubernetes import api
+from ticketing.operate.deploy.kubernetes import api
 try:
     print(api.get("/version")["major"])
 except api.TokenExpiredError:

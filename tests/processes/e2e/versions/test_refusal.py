@@ -8,8 +8,8 @@ from tests.processes.procedures.released_program import take_each_kind
 from tests.support.cluster import PROJECT, run_ticketing, wait_status
 from tests.support.raw_http import request
 from tests.support.releases import RELEASES, restart
-from ticketing.deploy.kubernetes.pods import NodePod
 from ticketing.operate.api_client.client import Reply
+from ticketing.operate.deploy.kubernetes.pods import NodePod
 from ticketing.operate.kubernetes.pre_stop import may_stop
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

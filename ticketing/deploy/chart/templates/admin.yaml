@@ -21,7 +21,7 @@
 {{- $host := printf "%s-gateway.%s" $name .Release.Namespace }}
 {{- $gatewayHosts = list (printf "%s-gateway" $name) $host (printf "%s.svc" $host) (printf "%s.svc.%s" $host .Values.clusterDomain) }}
 {{- end }}
-{{- /* `Release` in ticketing/deploy/kubernetes/release.py reads this. */}}
+{{- /* `Release` in ticketing/operate/deploy/kubernetes/release.py reads this. */}}
 {{- $values := dict
   "name" $name
   "helmName" .Release.Name

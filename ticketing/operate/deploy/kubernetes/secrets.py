@@ -6,7 +6,6 @@ from pathlib import Path
 
 import tomli_w
 
-from ticketing.deploy.cluster import DeployedCluster
 from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
 from ticketing.inputs.files import read_bytes, read_text
@@ -17,6 +16,7 @@ from ticketing.inputs.reader import read_toml
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.named_tokens import tokens_content
 from ticketing.operate.config.revision import read_revision, with_revision
+from ticketing.operate.deploy.cluster import DeployedCluster
 from ticketing.paths import exists
 from ticketing.server.node.settings import NodeSpec
 from ticketing.server.node.state_files import PERMIT, REPLACE

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from ticketing.deploy.kubernetes import api
+from ticketing.operate.deploy.kubernetes import api
 
 NUMBERS = range(1, 6)
 _CONTAINER = "ticketing"

@@ -4,9 +4,9 @@ import json
 import re
 from collections.abc import Callable
 
-from ticketing.deploy.cluster import DeployedCluster
-from ticketing.deploy.files import Files, render
 from ticketing.inputs.problems import config_error
+from ticketing.operate.deploy.cluster import DeployedCluster
+from ticketing.operate.deploy.files import Files, render
 
 RUNBOOKS = "docs/operations/runbooks.md"
 """The manual has no public address, so by default the alerts name the page in a checkout."""

@@ -8,13 +8,19 @@ from pathlib import Path
 
 from ticketing.advice import Prose, cmd
 from ticketing.advice.programs import KUBECTL, kubectl
-from ticketing.deploy.cluster import STOP_MARGIN_S, DeployedCluster
-from ticketing.deploy.files import Files, render
-from ticketing.deploy.kubernetes import SECRETS_FILE
-from ticketing.deploy.kubernetes.secrets import encoded, mounted_secrets, pods_of, ports_of, stop_wait_s
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.platforms import Pod
 from ticketing.inputs.problems import config_error
+from ticketing.operate.deploy.cluster import STOP_MARGIN_S, DeployedCluster
+from ticketing.operate.deploy.files import Files, render
+from ticketing.operate.deploy.kubernetes import SECRETS_FILE
+from ticketing.operate.deploy.kubernetes.secrets import (
+    encoded,
+    mounted_secrets,
+    pods_of,
+    ports_of,
+    stop_wait_s,
+)
 from ticketing.paths import is_file
 
 _QUANTITY = r"[1-9]\d*[MGT]i?"

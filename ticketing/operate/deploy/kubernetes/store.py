@@ -19,10 +19,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.deploy.cluster import DeployedCluster, read_cluster
-from ticketing.deploy.kubernetes import api
-from ticketing.deploy.kubernetes.release import SCRAPE_TOKEN, Release, applied_settings, read_state
-from ticketing.deploy.kubernetes.secrets import TLS_MOUNT, SecretData, access_files, encoded, mounted_secrets
 from ticketing.inputs.client_file import read_client_file
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import CLIENT_FILE, FORMER_FOLDER
@@ -37,6 +33,16 @@ from ticketing.operate.config.edit import replace_file
 from ticketing.operate.config.issuing import make_node_certificate
 from ticketing.operate.config.revision import read_revision
 from ticketing.operate.console.errors import CommandFailed, ExitCode
+from ticketing.operate.deploy.cluster import DeployedCluster, read_cluster
+from ticketing.operate.deploy.kubernetes import api
+from ticketing.operate.deploy.kubernetes.release import SCRAPE_TOKEN, Release, applied_settings, read_state
+from ticketing.operate.deploy.kubernetes.secrets import (
+    TLS_MOUNT,
+    SecretData,
+    access_files,
+    encoded,
+    mounted_secrets,
+)
 from ticketing.paths import exists, is_file, is_symlink
 
 ARCHIVE = "cluster.tar.gz"

@@ -5,14 +5,14 @@ import subprocess
 import time
 from pathlib import Path
 
-from ticketing.deploy.cluster import read_cluster
-from ticketing.deploy.files import write_files
-from ticketing.deploy.kubernetes import SECRETS_FILE
-from ticketing.deploy.kubernetes.api import KUBELET_DELAY_S, REFRESH_ANNOTATION
-from ticketing.deploy.kubernetes.manifests import first_pod, redeploy_steps, secrets_manifest
-from ticketing.deploy.kubernetes.secrets import encoded, mounted_secrets
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.port_forward import kubectl
+from ticketing.operate.deploy.cluster import read_cluster
+from ticketing.operate.deploy.files import write_files
+from ticketing.operate.deploy.kubernetes import SECRETS_FILE
+from ticketing.operate.deploy.kubernetes.api import KUBELET_DELAY_S, REFRESH_ANNOTATION
+from ticketing.operate.deploy.kubernetes.manifests import first_pod, redeploy_steps, secrets_manifest
+from ticketing.operate.deploy.kubernetes.secrets import encoded, mounted_secrets
 
 _TIMEOUT_S = 60
 

@@ -4,10 +4,10 @@ import re
 from pathlib import Path
 
 from ticketing.advice import cmd
-from ticketing.deploy.cluster import DeployedCluster
-from ticketing.deploy.files import Files, render
 from ticketing.inputs.files import read_text
 from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.operate.deploy.cluster import DeployedCluster
+from ticketing.operate.deploy.files import Files, render
 
 UNIT = "ticketing@.service"
 HIDDEN_FOLDERS = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 
 from ticketing.advice import Command, programs
-from ticketing.deploy.kubernetes import CHART_VALUES
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.problems import config_error
+from ticketing.operate.deploy.kubernetes import CHART_VALUES
 from ticketing.paths import exists
 
 APPLIED = "chart-settings.json"

@@ -1,0 +1,1 @@
+"""Generates deployment files from a cluster directory and the templates in `ticketing/deploy`."""
