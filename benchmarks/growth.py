@@ -23,7 +23,7 @@ from benchmarks.systems.processes import cpu_ns
 from ticketing.operate.api_client.client import fetch_status
 from ticketing.operate.api_client.listing import fetch_locks
 from ticketing.protocol import frames
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.reports.models import NodeStatus
 from ticketing.server.shell.loop_stats import WINDOW_NS
 from ticketing.units import MS, SECOND
 

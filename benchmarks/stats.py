@@ -21,7 +21,7 @@ from benchmarks.systems.processes import cpu_ns
 from tests.server.history.sale import FIRST_TOKEN, START_MS, batches
 from tests.support.cluster import COMMAND, Cluster, environment
 from ticketing.operate.config.edit import set_values
-from ticketing.reports.models import NOT_SEARCHED
+from ticketing.protocol.reports.models import NOT_SEARCHED
 from ticketing.server.history import blocks
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.database import HistoryDatabase

@@ -10,7 +10,7 @@ from tests.support.fake_admin import TOKEN, error, lock, node_status
 from tests.support.waiting import until_sync
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.local.cluster import DevCluster, DevNode
-from ticketing.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.models import NodeStatus, parse
 
 
 @pytest.mark.process

@@ -33,7 +33,7 @@ from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.operate.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
-from ticketing.reports.diagnosis import ClusterState, Diagnosis
+from ticketing.protocol.reports.diagnosis import ClusterState, Diagnosis
 from ticketing.server.node.settings import NodeList
 
 pytestmark = pytest.mark.slow

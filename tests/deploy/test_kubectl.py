@@ -10,7 +10,6 @@ import yaml
 from tests.deploy.generate import init, manifests, pod_hosts
 from tests.support.fake_admin import node_status
 from ticketing.cli.main import main
-from ticketing.inputs.platforms import Pod
 from ticketing.operate.api_client import port_forward
 from ticketing.operate.api_client.client import AdminAccess, fetch_status
 from ticketing.operate.api_client.errors import AdminError
@@ -23,7 +22,8 @@ from ticketing.operate.credentials import survey
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.deploy.kubernetes import kubectl as publisher
 from ticketing.operate.diagnostics import checks
-from ticketing.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.platforms import Pod
 
 HOST = "node-2.locks.shop.svc"
 

@@ -13,7 +13,7 @@ from ticketing.operate.api_client.finding import failed
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.api_client.ports import wrong_port
 from ticketing.operate.diagnostics import checks
-from ticketing.reports.models import Member
+from ticketing.protocol.reports.models import Member
 
 HOSTS = {"node-1": "a.example", "node-2": "b.example", "node-3": "c.example"}
 REPLACE = "`ticketing node replace --node node-3 --host HOST --form`"

@@ -19,7 +19,7 @@ from tests.operate.credentials.hosts import Hosts
 from tests.support.fake_admin import error, lock, node_status
 from ticketing.client import TicketError
 from ticketing.operate.console.errors import CommandFailed, ExitCode
-from ticketing.reports.models import PAGE_MAX
+from ticketing.protocol.reports.models import PAGE_MAX
 from tools.cli_reference import contexts
 
 

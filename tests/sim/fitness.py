@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tests.sim.verdict import NOTICED_NS, VerdictScenario
 from tests.sim.world import MS, WALL_START_NS, S, Violation
-from ticketing.reports.audit import Code
+from ticketing.protocol.reports.audit import Code
 from ticketing.server.node.clients.token_sync import ROLLOUT_NS
 
 FIRST_SEED = 3 * 10**12

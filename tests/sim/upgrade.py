@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from tests.sim.world import MS, Violation
-from ticketing.releases import FINISHED
+from ticketing.protocol.releases import FINISHED
 lazy from tests.sim.history.calls import Call
 lazy from tests.sim.scenario import Machine, Scenario
 

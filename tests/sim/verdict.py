@@ -15,7 +15,7 @@ from tests.sim.majority import MajorityScenario
 from tests.sim.scenario import Machine
 from tests.sim.swarm import Swarm
 from tests.sim.world import MS, S, Violation
-from ticketing.reports.models import RaftStatus
+from ticketing.protocol.reports.models import RaftStatus
 from ticketing.server.node.bootstrap.journal import REWRITE_NS
 from ticketing.server.node.clock.samples import SAMPLE_VALID_NS
 from ticketing.server.raft.types import MIB

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 
 from tests.support.statuses import corrupted
 from tests.tui.fake_cluster import FakeCluster, Lock
-from ticketing.reports.models import LockPage, parse
+from ticketing.protocol.reports.models import LockPage, parse
 from ticketing.tui.json_output import to_json
 from ticketing.tui.model import LockList, Snapshot
 from ticketing.tui.query import Query, rows_for

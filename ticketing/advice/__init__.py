@@ -3,7 +3,7 @@
     hint = f"start {name} with " + cmd.NODE_START(node=name, detach=True)
 
 The message keeps its command until it is printed, and `render` then points the command at the selected cluster.
-`reports/remedies.py` has the advice that depends on where the nodes run.
+`protocol/reports/remedies.py` has the advice that depends on where the nodes run.
 """
 
 from ticketing.advice import cmd

@@ -6,7 +6,7 @@ from tests.cli.inspect.forming import NEW, forms, waiting
 from tests.support.cli_in_process import RunCli
 from tests.support.fake_admin import DOMAIN, FakeAdmin, error, node_status
 from tests.support.terminal import on_terminal
-from ticketing.reports.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION
+from ticketing.protocol.reports.diagnosis import FIRST_PRECONDITION, FORM_PRECONDITION
 
 
 def test_first_node_proposes_and_each_obstacle_is_printed_once(

@@ -9,8 +9,8 @@ from tests.server.node.fake_shell import OWNER, VirtualCluster
 from tests.support.cli_in_process import run
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.protocol import frames
+from ticketing.protocol.reports.models import ProcessStatus
 from ticketing.protocol.rights import Rights
-from ticketing.reports.models import ProcessStatus
 from ticketing.server.admin import AdminServer
 from ticketing.server.history.worker import HistoryWorker
 from ticketing.server.shell.exception_handler import ExceptionHandler

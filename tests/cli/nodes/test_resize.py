@@ -17,7 +17,7 @@ from ticketing.inputs.client_file import ConnectionFlags
 from ticketing.operate.api_client.client import fetch_statuses, statuses_of
 from ticketing.operate.local.processes import node_pid
 from ticketing.operate.lookup import admin_access
-from ticketing.reports.diagnosis import serving_leader
+from ticketing.protocol.reports.diagnosis import serving_leader
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

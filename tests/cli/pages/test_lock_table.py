@@ -5,7 +5,7 @@ import pytest
 from ticketing.cli.commands.locks.text import lock_block
 from ticketing.operate.console.page.layout import Layout
 from ticketing.operate.console.text import UNICODE, plain
-from ticketing.reports.models import Lock
+from ticketing.protocol.reports.models import Lock
 
 
 @pytest.mark.parametrize(

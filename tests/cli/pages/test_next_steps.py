@@ -7,15 +7,15 @@ import pytest
 from tests.support.statuses import outsider, replies, voter
 from ticketing.advice import HINT, NextStep, cmd, screen_of
 from ticketing.cli.commands.status_page import next_steps
-from ticketing.inputs.platforms import Site, UnfinishedChange
 from ticketing.operate.api_client.client import diagnose_replies, site_of, statuses_of
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.console.page.layout import Layout
 from ticketing.operate.console.stages import describe_stage
 from ticketing.operate.console.text import UNICODE, plain
-from ticketing.reports.diagnosis import FORM_PRECONDITION, diagnose
-from ticketing.reports.models import Change
-from ticketing.reports.remedies import RestoreNode
+from ticketing.protocol.reports.diagnosis import FORM_PRECONDITION, diagnose
+from ticketing.protocol.reports.models import Change
+from ticketing.protocol.reports.platforms import Site, UnfinishedChange
+from ticketing.protocol.reports.remedies import RestoreNode
 
 NAMES = ("node-1", "node-2", "node-3")
 HOSTS = {name: f"{name}.example:7225" for name in NAMES}

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.statuses import outsider, replies, voter
 from ticketing.operate.api_client.health import cluster_health
-from ticketing.reports.expiry import DAY_MS
+from ticketing.protocol.reports.expiry import DAY_MS
 
 LEADER, SECOND, THIRD = (voter(n, leads=1) for n in (1, 2, 3))
 

@@ -6,7 +6,7 @@ from tests.support.response_times import LAYOUTS, measured
 from tests.support.statuses import replies
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.api_client.slow_leader import slow_leader_findings
-from ticketing.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.models import NodeStatus, parse
 from ticketing.server.node.membership.fitness import LASTING_MS
 
 REMEDY = (

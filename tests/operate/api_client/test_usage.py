@@ -21,7 +21,7 @@ from ticketing.operate.api_client.usage.figures import (
 from ticketing.operate.api_client.usage.groups import Chunk, Groups
 from ticketing.operate.console.text import ASCII, UNICODE, plain
 from ticketing.operate.console.usage_picture import picture
-from ticketing.reports.models import Ends, HistoryEvent, UsagePage, Use
+from ticketing.protocol.reports.models import Ends, HistoryEvent, UsagePage, Use
 
 
 def calls_of(seed):

@@ -6,8 +6,8 @@ from ticketing.operate.api_client.events import Report
 from ticketing.operate.api_client.stored_events import with_values
 from ticketing.operate.console.story.folding import shorten
 from ticketing.operate.console.story.story import Pacer, Story, tell
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction, Contact, StreamEvent
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction, Contact, StreamEvent
 
 START_MS = 1_800_000_000_000
 

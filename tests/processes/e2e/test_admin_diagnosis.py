@@ -5,7 +5,7 @@ import json
 from tests.support.cluster import run_ticketing
 from ticketing.operate.api_client.client import AdminAccess, fetch_statuses, statuses_of
 from ticketing.operate.polling import attempts
-from ticketing.reports.diagnosis import diagnose
+from ticketing.protocol.reports.diagnosis import diagnose
 
 
 async def test_every_node_reaches_the_same_diagnosis(make_cluster):

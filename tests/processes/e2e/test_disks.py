@@ -16,7 +16,7 @@ from tests.support.cluster import run_ticketing, wait_status
 from tests.support.needs import missing
 from tests.support.waiting import until_async
 from ticketing import TicketBroker
-from ticketing.reports.diagnosis import FORM_PRECONDITION
+from ticketing.protocol.reports.diagnosis import FORM_PRECONDITION
 from ticketing.server.shell.host import HOST_ID
 
 EXT4_IOC_SHUTDOWN = 0x8004587D

@@ -10,7 +10,7 @@ from tests.processes.hostile.client_port import HTTP, TLS_HELLO, close
 from tests.processes.hostile.connections import SOURCES, RawConnection, RawTlsConnection, dial_all, dribble
 from tests.processes.hostile.tls_input import client_hello, hellos
 from tests.support.cluster import wait_status
-from ticketing.releases import FINISHED
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.peers.framing import HEADER, PeerKind, encode_frame
 from ticketing.server.node.peers.handshake import (
     DIALLER,

@@ -9,8 +9,8 @@ from tests.support.new_user import PROJECT
 from tests.support.runbook import section
 from ticketing.operate.deploy.files import render
 from ticketing.operate.deploy.monitoring import RUNBOOKS
-from ticketing.reports.audit import Code
-from ticketing.reports.diagnosis import ClusterState
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.diagnosis import ClusterState
 
 
 def page(name):

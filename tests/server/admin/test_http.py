@@ -17,7 +17,7 @@ from tests.support import raw_http
 from tests.support.certificates import Authority
 from tests.support.needs import need_second_loopback_address
 from tests.support.raw_http import TOKEN
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.reports.models import NodeStatus
 from ticketing.server.admin import app as app_module
 from ticketing.server.admin import connections as connections_module
 from ticketing.server.admin import messages

@@ -1,6 +1,6 @@
 """When a rollout may rely on a new process."""
 
-from ticketing.reports.models import ClockStatus, Member, NodeStatus, PeerClock, RaftStatus
+from ticketing.protocol.reports.models import ClockStatus, Member, NodeStatus, PeerClock, RaftStatus
 from ticketing.server.admin import readiness
 
 

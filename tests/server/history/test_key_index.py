@@ -13,7 +13,7 @@ from tests.server.history.grants import at, batch_of, grant, release, run_in
 from tests.server.history.random_history import END_MS, exported
 from tests.support.releases import RELEASES
 from ticketing.operate.api_client.usage.reading import uses_of
-from ticketing.reports.models import UsagePage
+from ticketing.protocol.reports.models import UsagePage
 from ticketing.server.history import block_table, blocks, database, key_index, key_usage
 from ticketing.server.history.selection import use_of
 from ticketing.server.history.store import HistoryStore

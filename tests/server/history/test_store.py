@@ -14,7 +14,7 @@ from tests.support.standalone import standalone
 from tests.support.waiting import until
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
-from ticketing.reports.models import mentions
+from ticketing.protocol.reports.models import mentions
 from ticketing.server.history import worker
 from ticketing.server.history.files import DAMAGED_FILE, FILE, FOLDER
 from ticketing.server.history.store import HistoryError, HistoryStore

@@ -10,7 +10,7 @@ from tests.server.history import random_history
 from tests.server.history.grants import at, batch_of, found, grant, release
 from tests.server.history.random_history import exported
 from ticketing.operate.api_client.usage.reading import uses_of
-from ticketing.reports.models import GAVE_UP_KINDS, UsagePage
+from ticketing.protocol.reports.models import GAVE_UP_KINDS, UsagePage
 from ticketing.server.history import block_table, database
 from ticketing.server.history.blocks import SPAN_TOKENS
 from ticketing.server.history.selection import use_of

@@ -16,7 +16,7 @@ from tests.server.node.stored_bound import belongs_to, cover_of
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
-from ticketing.releases import FINISHED
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NODES, NodeLimits, NodeList, NodeSettings, NodeSpec
 from ticketing.server.node.shell import Link

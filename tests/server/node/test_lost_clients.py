@@ -8,8 +8,8 @@ from tests.server.node.fake_shell import OWNER, formed
 from ticketing.operate.api_client.event_text import describe
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
+from ticketing.protocol.reports.models import StreamEvent, parse
 from ticketing.protocol.rights import Rights
-from ticketing.reports.models import StreamEvent, parse
 from ticketing.server.locks.manager.granting import liveness
 from ticketing.server.locks.manager.granting.lost_clients import LAST_CHANCE_VISITS
 from ticketing.units import MS, SECOND

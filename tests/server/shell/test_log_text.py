@@ -10,8 +10,8 @@ import pytest
 import ticketing
 from tests.server.node.fake_shell import formed
 from ticketing.operate.api_client.stored_events import with_values
-from ticketing.reports import audit
-from ticketing.reports.models import AuditAction, StreamEvent
+from ticketing.protocol.reports import audit
+from ticketing.protocol.reports.models import AuditAction, StreamEvent
 from ticketing.server.shell.log_text import _TEMPLATES, describe
 from ticketing.units import SECOND
 

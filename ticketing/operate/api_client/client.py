@@ -24,7 +24,6 @@ from ticketing.advice import Prose, joined, prose_of
 from ticketing.advice.programs import KUBECTL
 from ticketing.inputs.addresses import is_loopback, parse_address
 from ticketing.inputs.client_file import AdminSettings
-from ticketing.inputs.platforms import Platform, Site, UnfinishedChange, in_pod
 from ticketing.operate.api_client import names, port_forward
 from ticketing.operate.api_client.errors import (
     DNS_HINT,
@@ -38,9 +37,10 @@ from ticketing.operate.api_client.errors import (
 )
 from ticketing.operate.api_client.transport import ConnectFailedError, NotHttpError, Pool, Response
 from ticketing.operate.api_client.trust import Trust
+from ticketing.protocol.reports.diagnosis import ClusterState, Diagnosis, diagnose
+from ticketing.protocol.reports.models import ErrorBody, NodeStatus, parse
+from ticketing.protocol.reports.platforms import Platform, Site, UnfinishedChange, in_pod
 from ticketing.protocol.tls_errors import has_expired
-from ticketing.reports.diagnosis import ClusterState, Diagnosis, diagnose
-from ticketing.reports.models import ErrorBody, NodeStatus, parse
 
 RESPONSE_BYTES_MAX = 16 << 20
 """Far more than the largest page of a list."""

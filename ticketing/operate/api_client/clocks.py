@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 
 from ticketing.advice import cmd
 from ticketing.operate.api_client.finding import Finding
-from ticketing.reports.diagnosis import fails_chrony_check
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.reports.diagnosis import fails_chrony_check
+from ticketing.protocol.reports.models import NodeStatus
 
 _FIX_CHRONY = "fix chrony on its host, or correct the [clock] table of node.toml"
 

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from ticketing.operate.api_client.client import AdminClient, Reply
 from ticketing.operate.api_client.events import EventFeed, Report, Selection
-from ticketing.reports.audit import Code
-from ticketing.reports.models import NOT_SEARCHED, STOPPED, Coverage, HistoryGap, parse
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import NOT_SEARCHED, STOPPED, Coverage, HistoryGap, parse
 
 ARRIVAL_MS = 600_000
 """A node that joins begins its history within this time, even after a slow snapshot."""

@@ -9,9 +9,9 @@ from ticketing.operate.api_client.down_nodes import absent_nodes
 from ticketing.operate.api_client.errors import AGENT_HINT, RENEW_HINT
 from ticketing.operate.api_client.finding import Finding, failed, passed, warned
 from ticketing.operate.api_client.versions import version_details
-from ticketing.reports.diagnosis import check_links
-from ticketing.reports.expiry import DAY_MS, Period, expiring_in_ms
-from ticketing.reports.models import SESSIONS_DEFAULT, NodeStatus
+from ticketing.protocol.reports.diagnosis import check_links
+from ticketing.protocol.reports.expiry import DAY_MS, Period, expiring_in_ms
+from ticketing.protocol.reports.models import SESSIONS_DEFAULT, NodeStatus
 
 LAG_WARNING = 1_000
 BUSY_WARNING = 0.7

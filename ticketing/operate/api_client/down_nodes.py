@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from ticketing.operate.api_client.client import Reply, statuses_of
-from ticketing.reports.diagnosis import cut_off_nodes, misses
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.reports.diagnosis import cut_off_nodes, misses
+from ticketing.protocol.reports.models import NodeStatus
 
 
 def down_nodes(replies: Sequence[Reply]) -> set[str]:

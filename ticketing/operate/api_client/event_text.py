@@ -1,9 +1,9 @@
 """Describe a node's event in one line, for `events --all` and `--json`."""
 
 from ticketing.operate.api_client.keys import with_token_name
-from ticketing.reports import redundancy
-from ticketing.reports.audit import Code
-from ticketing.reports.models import StreamEvent
+from ticketing.protocol.reports import redundancy
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import StreamEvent
 
 _AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
 _AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")

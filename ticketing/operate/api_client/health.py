@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 
 from ticketing.advice import Prose, cmd
-from ticketing.inputs.platforms import Platform, Site
 from ticketing.operate.api_client.client import Reply, diagnose_replies, site_of, statuses_of
 from ticketing.operate.api_client.clocks import clock_findings
 from ticketing.operate.api_client.details import detail_findings, node_expiry
@@ -27,16 +26,23 @@ from ticketing.operate.api_client.power_cut import (
 )
 from ticketing.operate.api_client.versions import too_old
 from ticketing.protocol.fields import AHEAD_MAX_S
-from ticketing.reports.diagnosis import ClusterState, Diagnosis, check_links, cut_off_nodes, serving_leader
-from ticketing.reports.models import (
+from ticketing.protocol.reports.diagnosis import (
+    ClusterState,
+    Diagnosis,
+    check_links,
+    cut_off_nodes,
+    serving_leader,
+)
+from ticketing.protocol.reports.models import (
     NAMED_CREDENTIALS,
     NodeList,
     NodeStatus,
     RedundancyLimit,
     RetiredHost,
 )
-from ticketing.reports.redundancy import consequence, problems, repairs
-from ticketing.reports.remedies import (
+from ticketing.protocol.reports.platforms import Platform, Site
+from ticketing.protocol.reports.redundancy import consequence, problems, repairs
+from ticketing.protocol.reports.remedies import (
     RemoveInstallation,
     RestartInTurn,
     StartNewDomain,

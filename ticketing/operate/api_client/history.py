@@ -15,8 +15,8 @@ from ticketing.operate.api_client.keys import with_token_name
 from ticketing.operate.api_client.leader import SCAN_S
 from ticketing.operate.api_client.versions import check_node
 from ticketing.protocol.fields import TOKEN_LIMIT
-from ticketing.reports import timeline
-from ticketing.reports.models import (
+from ticketing.protocol.reports import timeline
+from ticketing.protocol.reports.models import (
     GAVE_UP_KINDS,
     NOT_RECORDED,
     NOT_SEARCHED,
@@ -31,7 +31,7 @@ from ticketing.reports.models import (
     parse,
     to_int,
 )
-from ticketing.reports.slots import mask_of, name_slots
+from ticketing.protocol.reports.slots import mask_of, name_slots
 
 
 async def read_histories(client: AdminClient, query: Mapping[str, Any]) -> list[Reply]:

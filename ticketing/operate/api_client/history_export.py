@@ -14,7 +14,7 @@ from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.history import gave_up_pages, joined_gaps, out_of_order, split_kinds
 from ticketing.operate.api_client.leader import SCAN_S
 from ticketing.operate.api_client.versions import check_node
-from ticketing.reports.models import (
+from ticketing.protocol.reports.models import (
     Coverage,
     Grant,
     GrantPage,

@@ -24,7 +24,7 @@ from ticketing.operate.api_client.client import (
 )
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.versions import require_supported
-from ticketing.reports.models import PAGE_MAX, NodeStatus, objects, to_int
+from ticketing.protocol.reports.models import PAGE_MAX, NodeStatus, objects, to_int
 
 WITHIN_S = 10.0
 """An election takes much less than this, so a cluster that has no leader for longer needs an operator."""

@@ -4,7 +4,7 @@ from typing import Any, NamedTuple
 
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.api_client.leader import LeaderClient
-from ticketing.reports.models import objects
+from ticketing.protocol.reports.models import objects
 
 Objects = list[dict[str, Any]]
 

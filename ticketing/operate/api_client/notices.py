@@ -12,7 +12,7 @@ from ticketing.advice import Duration, Prose, cmd
 from ticketing.operate.api_client.finding import Finding
 from ticketing.operate.api_client.slow_leader import slow_leader_findings
 from ticketing.protocol.fields import escaped
-from ticketing.reports.models import LimitUse, NodeStatus, StuckKey
+from ticketing.protocol.reports.models import LimitUse, NodeStatus, StuckKey
 
 NOTICE_CODES = ("authentication_failing", "key_stuck", "near_limit", "few_descriptors", "settings_differ")
 

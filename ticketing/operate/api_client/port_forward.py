@@ -10,7 +10,7 @@ import time
 lazy import tempfile
 
 from ticketing.advice.programs import KUBECTL
-from ticketing.inputs.platforms import Pod, pod_at
+from ticketing.protocol.reports.platforms import Pod, pod_at
 
 START_S = 20.0
 """The time that `kubectl port-forward` gets to open its port."""

@@ -13,8 +13,8 @@ import msgspec
 from ticketing.advice import Prose, cmd
 from ticketing.operate.api_client.client import Reply, statuses_of
 from ticketing.operate.api_client.errors import AGENT_HINT
-from ticketing.reports.diagnosis import serving_leader
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.reports.diagnosis import serving_leader
+from ticketing.protocol.reports.models import NodeStatus
 
 AUTO_RECOVER = "cluster.auto_recover"
 SET_AUTO_RECOVER = "set `auto_recover = true` under [cluster] in every node.toml"

@@ -10,8 +10,8 @@ from statistics import median
 from ticketing.advice import cmd
 from ticketing.operate.api_client.details import BUSY_WARNING
 from ticketing.operate.api_client.finding import Finding
-from ticketing.reports.models import NodeStatus
-from ticketing.reports.response_time import is_much_slower
+from ticketing.protocol.reports.models import NodeStatus
+from ticketing.protocol.reports.response_time import is_much_slower
 
 CERTIFICATE_LASTING_MS = 60_000
 """The nodes take a certificate with this much time left for as good as any."""

@@ -5,8 +5,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction, PeerClock, StreamEvent, parse
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction, PeerClock, StreamEvent, parse
 
 _AUDIT_IDS = {
     "admin command": Code.COMMAND,

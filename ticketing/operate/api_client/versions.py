@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from ticketing.advice import cmd
-from ticketing.inputs.platforms import Platform
 from ticketing.operate.api_client.client import AdminClient, Reply, platform_of, statuses_of
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.finding import Finding, passed, warned
-from ticketing.releases import FINISHED, OLDEST, is_too_old
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.releases import FINISHED, OLDEST, is_too_old
+from ticketing.protocol.reports.models import NodeStatus
+from ticketing.protocol.reports.platforms import Platform
 
 
 def too_old(replies: Sequence[Reply]) -> Finding | None:

@@ -5,7 +5,7 @@ from typing import Any
 
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.api_client.leader import LeaderClient
-from ticketing.reports.models import PermitShare
+from ticketing.protocol.reports.models import PermitShare
 
 UNKNOWN_TIMEOUT = "unknown"
 """For a call with over 255 s left. Its requests do not tell the leader when it will give up."""

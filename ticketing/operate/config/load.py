@@ -10,7 +10,6 @@ from ticketing.advice import Prose
 from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
 from ticketing.inputs.files import parse_toml, read_bytes, read_text, reason
 from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.platforms import Platform
 from ticketing.inputs.problems import ConfigError, Problem
 from ticketing.inputs.reader import TomlFile, read_toml
 from ticketing.inputs.values import parse_cluster_name
@@ -28,6 +27,7 @@ from ticketing.operate.config.named_tokens import load_named_tokens, rights_by_s
 from ticketing.operate.config.revision import read_revision
 from ticketing.operate.config.topology import check_nodes, listen_addresses
 from ticketing.paths import is_dir, is_file, is_missing
+from ticketing.protocol.reports.platforms import Platform
 from ticketing.server.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.server.raft.types import MIB, RaftSettings
 from ticketing.server.shell.fingerprints import signatures

@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from ticketing.inputs.layout import STATE_FOLDER
-from ticketing.releases import FINISHED, UNFINISHED
+from ticketing.protocol.releases import FINISHED, UNFINISHED
 from ticketing.server.node.settings import Generation, NodeSettings
 from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.server.raft.types import MIB

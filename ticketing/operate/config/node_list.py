@@ -10,7 +10,6 @@ from ticketing.inputs.client_file import read_admin_file, read_client_file
 from ticketing.inputs.client_models import AdminNodeEntry
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, REPLACEMENTS_FOLDER
-from ticketing.inputs.platforms import directory_hint
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.operate.config.directory.cluster import ClusterDirectory
@@ -19,6 +18,7 @@ from ticketing.operate.config.edit import edited
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.topology import node_addresses, parse_host, wildcard_listeners
 from ticketing.paths import is_file
+from ticketing.protocol.reports.platforms import directory_hint
 from ticketing.server.node.settings import NodeList, NodeSpec
 
 

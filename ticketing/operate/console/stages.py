@@ -1,7 +1,7 @@
 """The stages through which a new node passes, in the same words for `node replace`, `resize` and `top`."""
 
 from ticketing.operate.console.numbers import count
-from ticketing.reports.models import Change
+from ticketing.protocol.reports.models import Change
 
 STAGES = ("joining as a learner", "catching up", "becoming a voter")
 _STAGE_OF_STATE = {"catching_up": 1, "swapping": 2, "completing": 2, "done": 2}

@@ -5,8 +5,8 @@ from functools import partial
 from random import Random
 
 from ticketing.native import mypyc_attr
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction, LoopStatus, NodeStatus
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction, LoopStatus, NodeStatus
 from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node.apply import Applier
 from ticketing.server.node.bootstrap.disk_faults import DiskFaults

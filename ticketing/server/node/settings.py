@@ -7,9 +7,9 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from ticketing.protocol.releases import FINISHED
+from ticketing.protocol.reports.models import SESSIONS_DEFAULT
 from ticketing.protocol.rights import Rights
-from ticketing.releases import FINISHED
-from ticketing.reports.models import SESSIONS_DEFAULT
 from ticketing.server.locks.manager.admission.capacity import ManagerLimits
 from ticketing.server.node.state_files import LeaseBound, StoredCover
 from ticketing.server.raft.types import MIB, RaftSettings

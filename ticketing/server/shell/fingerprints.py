@@ -10,8 +10,8 @@ import ssl
 from collections.abc import Iterable
 from pathlib import Path
 
+from ticketing.protocol.reports.models import NAMED_CREDENTIALS
 from ticketing.protocol.rights import Rights
-from ticketing.reports.models import NAMED_CREDENTIALS
 from ticketing.server.shell.settings import ServerSettings, Signatures, TlsFiles
 
 FINGERPRINT_CHARS = 12

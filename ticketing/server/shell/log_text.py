@@ -9,8 +9,8 @@ action, or its template below, or its `message`.
 from collections.abc import Mapping
 from string import Formatter
 
-from ticketing.reports import audit
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.reports import audit
+from ticketing.protocol.reports.models import AuditAction
 
 _TEMPLATES: dict[str, tuple[str, ...]] = {
     # Start and stop

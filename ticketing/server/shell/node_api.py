@@ -6,7 +6,7 @@
 from collections.abc import Callable
 from typing import Protocol
 
-from ticketing.reports.models import NodeStatus
+from ticketing.protocol.reports.models import NodeStatus
 from ticketing.server.node.events import EventLog
 from ticketing.server.node.management.commands import Commands
 from ticketing.server.node.management.history import HistoryQueries

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ticketing.clock import elapsed_ns
 from ticketing.durable import write_atomically
-from ticketing.reports.diagnosis import clock_time
+from ticketing.protocol.reports.diagnosis import clock_time
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.shell import Link, Shell
 from ticketing.server.node.state_files import LEASES, LeaseBound

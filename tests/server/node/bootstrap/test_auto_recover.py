@@ -6,7 +6,7 @@ import pytest
 from tests.server.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, stop
 from tests.server.node.fake_shell import OWNER, VirtualCluster
 from ticketing.protocol import frames
-from ticketing.reports.diagnosis import ClusterState, diagnose
+from ticketing.protocol.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.node.bootstrap.journal import LINEAGE_MAX
 from ticketing.server.node.clock.gate import SOURCE_PENDING
 from ticketing.server.node.state.initial import clock_token

@@ -9,7 +9,7 @@ from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.api_client.power_cut import majority_outlook
 from ticketing.protocol import frames
-from ticketing.reports.diagnosis import ClusterState, diagnose
+from ticketing.protocol.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.journal import REWRITE_NS
 from ticketing.server.node.bootstrap.majority import plan_recovery

@@ -7,7 +7,7 @@ import pytest
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster
 from ticketing.operate.api_client.event_text import describe
 from ticketing.protocol import frames
-from ticketing.reports.models import StreamEvent, parse
+from ticketing.protocol.reports.models import StreamEvent, parse
 from ticketing.server.node.events import EVENTS_MAX, EventLog
 from ticketing.server.node.settings import NodeLimits
 from ticketing.units import SECOND

@@ -7,7 +7,7 @@ import pytest
 from tests.server.node.fake_shell import OWNER, formed
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
-from ticketing.reports.models import StuckKey, WrongTokens
+from ticketing.protocol.reports.models import StuckKey, WrongTokens
 from ticketing.server.node.clients.evidence import FORGET_NS, SOURCES_MAX
 from ticketing.units import MS, SECOND
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.server.node.fake_shell import VirtualCluster, formed
-from ticketing.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.models import NodeStatus, parse
 from ticketing.server.admin.status_json import status_json
 
 TOTALS = {"held", "next_token", "key_sets", "semaphores", "permits", "readers"}

@@ -9,7 +9,7 @@ from tests.server.node.bootstrap.steps import acquire, every_size, form
 from tests.server.node.fake_shell import OWNER, formed
 from tests.server.node.steps import SMALL_LOG, hold, moved, voter
 from ticketing.protocol import frames
-from ticketing.reports.diagnosis import ClusterState, clock_time, diagnose
+from ticketing.protocol.reports.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.server.node.membership.rejoin import START_OVER
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.settings import OperatorCommand

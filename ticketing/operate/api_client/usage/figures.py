@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from ticketing.operate.api_client.usage.groups import Chunk
-from ticketing.reports.models import Use
+from ticketing.protocol.reports.models import Use
 
 EXACT_VALUES = 100_000
 """A distribution with more distinct values rounds them to three digits, which bounds its memory."""

@@ -11,7 +11,7 @@ from typing import IO, Self
 
 import msgspec
 
-from ticketing.reports.models import HistoryEvent, Use
+from ticketing.protocol.reports.models import HistoryEvent, Use
 
 MEMORY_ROWS = 120_000
 """More rows than this go to a temporary file, as one sorted run."""

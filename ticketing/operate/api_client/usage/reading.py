@@ -15,7 +15,7 @@ from ticketing.operate.api_client.history import merged_history
 from ticketing.operate.api_client.history_export import export_gave_up, merge_pages, pages_of
 from ticketing.operate.api_client.usage.figures import Window
 from ticketing.operate.api_client.usage.groups import Groups
-from ticketing.reports.models import Coverage, HistoryEvent, Page, UsagePage, Use, parse
+from ticketing.protocol.reports.models import Coverage, HistoryEvent, Page, UsagePage, Use, parse
 
 
 class Reading(NamedTuple):

@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from ticketing.advice import Prose, cmd
 from ticketing.inputs.files import read_bytes
 from ticketing.inputs.layout import CA_FOLDER
-from ticketing.inputs.platforms import in_pod
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.operate.config.check import check_certificate
 from ticketing.operate.config.credentials.certificate_info import CertificateInfo, expires_soon
@@ -23,7 +22,8 @@ from ticketing.operate.config.issuing import Pem, is_root, make_node_certificate
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.topology import certificate_hosts
 from ticketing.paths import exists
-from ticketing.reports.expiry import DAY_MS, Period
+from ticketing.protocol.reports.expiry import DAY_MS, Period
+from ticketing.protocol.reports.platforms import in_pod
 
 
 def load_certificates(path: Path) -> list[x509.Certificate]:

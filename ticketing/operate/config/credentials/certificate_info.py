@@ -4,7 +4,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.reports.expiry import CHECK_DAYS, Period, warning_ms
+from ticketing.protocol.reports.expiry import CHECK_DAYS, Period, warning_ms
 
 
 class CertificateInfo(NamedTuple):

@@ -13,7 +13,6 @@ from ticketing.inputs.layout import (
     OPERATIONS_FILE,
     TOKEN_CHANGES_FILE,
 )
-from ticketing.inputs.platforms import directory_hint
 from ticketing.inputs.problems import ConfigError, config_error
 from ticketing.inputs.values import parse_node_name
 from ticketing.operate.config.directory.find import node_paths, search_path
@@ -22,6 +21,7 @@ from ticketing.operate.config.directory.record_files import encoded, read_operat
 from ticketing.operate.config.directory.records import Operations, TokenChanges
 from ticketing.operate.config.load import LoadedNode, load_node
 from ticketing.paths import exists, is_file
+from ticketing.protocol.reports.platforms import directory_hint
 
 
 class ClusterDirectory:

@@ -10,7 +10,7 @@ from ticketing.inputs.layout import REMOTE_FOLDER
 from ticketing.operate.config.external import Pair, as_external
 from ticketing.operate.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.operate.config.topology import node_addresses, wildcard_listeners
-from ticketing.releases import FINISHED
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.settings import NodeSpec
 
 _FILE = NodeFile(node=NodeTable(place=""), cluster=ClusterTable(nodes=()))

@@ -4,8 +4,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 
 from ticketing.operate.api_client.events import Report
-from ticketing.reports.audit import Code
-from ticketing.reports.models import StreamEvent
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import StreamEvent
 
 # How far a rule looks for a related report, from the shortest to the longest.
 SAME_POLL_MS = 500

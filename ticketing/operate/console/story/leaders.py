@@ -18,7 +18,7 @@ from ticketing.operate.console.story.index import (
 )
 from ticketing.operate.console.story.line import Line, line_for
 from ticketing.operate.console.text import Tone
-from ticketing.reports.models import to_int
+from ticketing.protocol.reports.models import to_int
 
 
 class _Leader(NamedTuple):

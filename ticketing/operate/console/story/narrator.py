@@ -33,7 +33,7 @@ from ticketing.operate.console.story.leaders import Leaders
 from ticketing.operate.console.story.line import Line, line_for
 from ticketing.operate.console.story.presence import Away, Presence
 from ticketing.operate.console.text import Tone
-from ticketing.reports.audit import Code
+from ticketing.protocol.reports.audit import Code
 
 _TOLD_BY_ANOTHER_LINE = (
     Code.LOCK_REVOKED,

@@ -21,8 +21,8 @@ from ticketing.operate.console.story.leaders import Leaders
 from ticketing.operate.console.story.line import Line, line_about, line_for, named
 from ticketing.operate.console.story.wording import length_of_time
 from ticketing.operate.console.text import Tone
-from ticketing.reports.audit import Code
-from ticketing.reports.models import StreamEvent
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import StreamEvent
 
 
 class Away(Enum):

@@ -12,8 +12,8 @@ from ticketing.operate.console.output import is_terminal
 from ticketing.operate.console.story.line import Line, named
 from ticketing.operate.console.text import Tone
 from ticketing.operate.console.words import counted, listed, sentence
-from ticketing.reports import audit
-from ticketing.reports.models import StreamEvent
+from ticketing.protocol.reports import audit
+from ticketing.protocol.reports.models import StreamEvent
 
 NAMES_SHOWN = 3
 STALL_HINT = "Check whether the host is short of CPU time or memory."

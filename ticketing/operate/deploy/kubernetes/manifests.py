@@ -9,7 +9,6 @@ from pathlib import Path
 from ticketing.advice import Prose, cmd
 from ticketing.advice.programs import KUBECTL, kubectl
 from ticketing.inputs.files import read_bytes
-from ticketing.inputs.platforms import Pod
 from ticketing.inputs.problems import config_error
 from ticketing.operate.deploy.cluster import STOP_MARGIN_S, DeployedCluster
 from ticketing.operate.deploy.files import Files, render
@@ -22,6 +21,7 @@ from ticketing.operate.deploy.kubernetes.secrets import (
     stop_wait_s,
 )
 from ticketing.paths import is_file
+from ticketing.protocol.reports.platforms import Pod
 
 _QUANTITY = r"[1-9]\d*[MGT]i?"
 

@@ -10,7 +10,6 @@ from ticketing.inputs.addresses import parse_address
 from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
 from ticketing.inputs.files import read_bytes, read_text
 from ticketing.inputs.layout import TOKENS_SUFFIX
-from ticketing.inputs.platforms import Pod, pod_at
 from ticketing.inputs.problems import config_error
 from ticketing.inputs.reader import read_toml
 from ticketing.operate.config.load import LoadedNode
@@ -18,6 +17,7 @@ from ticketing.operate.config.named_tokens import tokens_content
 from ticketing.operate.config.revision import read_revision, with_revision
 from ticketing.operate.deploy.cluster import DeployedCluster
 from ticketing.paths import exists
+from ticketing.protocol.reports.platforms import Pod, pod_at
 from ticketing.server.node.settings import NodeSpec
 from ticketing.server.node.state_files import PERMIT, REPLACE
 

@@ -10,7 +10,7 @@ from ticketing.protocol.handshake import (
     first_line,
     new_nonce,
 )
-from ticketing.reports.models import ClientEvidence
+from ticketing.protocol.reports.models import ClientEvidence
 from ticketing.server.locks.manager.session import PROBED
 from ticketing.server.node.clients.access import SessionAccess
 from ticketing.server.node.clients.background import BackgroundWork

@@ -3,7 +3,7 @@
 Nothing here runs for a request, sends anything or affects a decision of the node.
 """
 
-from ticketing.reports import models
+from ticketing.protocol.reports import models
 from ticketing.server.locks.manager.session import UNCHECKABLE
 from ticketing.server.node.session import ClientSession
 from ticketing.units import MS, SECOND

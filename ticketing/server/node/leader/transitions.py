@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from ticketing.releases import FINISHED
-from ticketing.reports.audit import UNFIT, Code
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.releases import FINISHED
+from ticketing.protocol.reports.audit import UNFIT, Code
+from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.locks.manager.manager import LockManager
 from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.manager.stats import LockStats

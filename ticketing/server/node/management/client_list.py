@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ticketing.reports.models import CLIENTS_MAX, Client, is_named
+from ticketing.protocol.reports.models import CLIENTS_MAX, Client, is_named
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.token_names import split_label
 from ticketing.server.node.leader.transitions import Leadership

@@ -9,10 +9,10 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ticketing.reports import models
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction
-from ticketing.reports.redundancy import halting_refusal
+from ticketing.protocol.reports import models
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction
+from ticketing.protocol.reports.redundancy import halting_refusal
 from ticketing.server.locks.commands import ChangeOwner, Revoke
 from ticketing.server.locks.manager.leader_changes.step_down import LOST
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ticketing.reports import models, timeline
+from ticketing.protocol.reports import models, timeline
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.token_names import split_label
 from ticketing.server.node.leader.transitions import Leadership

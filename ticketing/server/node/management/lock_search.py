@@ -17,7 +17,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple
 
-from ticketing.reports.models import is_named
+from ticketing.protocol.reports.models import is_named
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node.leader.transitions import Leadership

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 from ticketing.protocol.fields import SHARED, WAIT_MAX
-from ticketing.reports import models
-from ticketing.reports.audit import attribution
-from ticketing.reports.slots import ranges_of
+from ticketing.protocol.reports import models
+from ticketing.protocol.reports.audit import attribution
+from ticketing.protocol.reports.slots import ranges_of
 from ticketing.server.locks.manager.views import WaiterView, view_of
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.semaphore import Semaphore

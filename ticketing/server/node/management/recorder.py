@@ -13,8 +13,8 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ticketing.protocol.fields import SHARED
-from ticketing.reports.models import HISTORY_KINDS
-from ticketing.reports.slots import ranges_of
+from ticketing.protocol.reports.models import HISTORY_KINDS
+from ticketing.protocol.reports.slots import ranges_of
 from ticketing.server.locks.commands import UNKNOWN_WAIT
 from ticketing.server.locks.manager.give_ups import EndedCalls
 from ticketing.server.locks.table.record import Ended, LockRecord

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ticketing.reports import models
+from ticketing.protocol.reports import models
 from ticketing.server.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node import incarnation as features

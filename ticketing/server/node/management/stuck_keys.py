@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from ticketing.reports.models import StuckKey
+from ticketing.protocol.reports.models import StuckKey
 from ticketing.server.locks.manager.manager import LockManager
 from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node.management.lock_search import any_grant

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ticketing.reports.models import is_named, mentions
+from ticketing.protocol.reports.models import is_named, mentions
 from ticketing.server.locks.manager.queues.key_lists import queue_from
 from ticketing.server.locks.manager.records import Waiter
 from ticketing.server.node.leader.transitions import Leadership

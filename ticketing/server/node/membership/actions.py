@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.node.membership.messages import JoinAccepted
 from ticketing.server.node.state.members import MembersChange
 from ticketing.server.raft.types import Configuration, ConfigurationChange, Member

@@ -4,8 +4,8 @@ import math
 
 import msgspec
 
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.handshake import LinkPeer
 from ticketing.server.node.peers.links import Peers

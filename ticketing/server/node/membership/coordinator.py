@@ -6,8 +6,8 @@ A coordinator lives for one leader term. It builds a fresh `ClusterView` for eac
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.node.bootstrap.covers import all_keep_covers
 from ticketing.server.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.server.node.membership.fitness import Fitness

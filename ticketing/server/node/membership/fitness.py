@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
-from ticketing.reports.response_time import is_much_slower
+from ticketing.protocol.reports.response_time import is_much_slower
 from ticketing.server.raft.types import Member
 
 EXPIRING_MS = 30_000

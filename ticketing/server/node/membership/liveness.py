@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from ticketing.reports.models import Cause
+from ticketing.protocol.reports.models import Cause
 from ticketing.server.node.membership.fitness import Fitness, distant_among
 from ticketing.server.node.membership.verdict import Conditions, Fault, halting_causes, weakening_causes
 from ticketing.server.node.membership.voter_faults import describe_causes

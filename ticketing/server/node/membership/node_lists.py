@@ -19,11 +19,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.inputs.platforms import Platform
 from ticketing.protocol.fields import address_problem
-from ticketing.reports.audit import Code
-from ticketing.reports.models import AuditAction
-from ticketing.reports.remedies import RemoveInstallation
+from ticketing.protocol.reports.audit import Code
+from ticketing.protocol.reports.models import AuditAction
+from ticketing.protocol.reports.platforms import Platform
+from ticketing.protocol.reports.remedies import RemoveInstallation
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.handshake import LinkIdentity
 from ticketing.server.node.peers.links import Peers

@@ -14,9 +14,9 @@ Decisions are replicated and requests are repeated every second, so a new leader
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ticketing.reports.audit import Code, attribution
-from ticketing.reports.models import AuditAction
-from ticketing.reports.redundancy import problems, repairs
+from ticketing.protocol.reports.audit import Code, attribution
+from ticketing.protocol.reports.models import AuditAction
+from ticketing.protocol.reports.redundancy import problems, repairs
 from ticketing.server.node.errors import Refused
 from ticketing.server.node.membership.actions import (
     Action,

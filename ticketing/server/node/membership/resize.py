@@ -7,8 +7,8 @@ like any other joining process. One joint change then moves to the planned voter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ticketing.reports.audit import Code, attribution
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.reports.audit import Code, attribution
+from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.node.errors import Refused
 from ticketing.server.node.membership.actions import Audit, ProposeChange, proposal
 from ticketing.server.node.membership.liveness import ClusterView

@@ -10,7 +10,7 @@ By then a stopped voter shows as silent.
 
 from typing import NamedTuple
 
-from ticketing.reports.redundancy import halting_refusal
+from ticketing.protocol.reports.redundancy import halting_refusal
 from ticketing.server.node.membership.liveness import ClusterView
 from ticketing.server.node.membership.messages import LONG_TEXT_MAX, IfHalting, StopRequest, StopResponse
 from ticketing.server.raft.quorum import majority

@@ -9,7 +9,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from ticketing.reports.models import Cause
+from ticketing.protocol.reports.models import Cause
 from ticketing.server.node.bootstrap.disk_faults import DiskFaults
 from ticketing.server.node.clock.gate import ClockGate
 from ticketing.server.node.clock.messages import FaultReport

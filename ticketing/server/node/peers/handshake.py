@@ -21,7 +21,7 @@ from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
-from ticketing.releases import FINISHED, OLDEST, is_too_old
+from ticketing.protocol.releases import FINISHED, OLDEST, is_too_old
 from ticketing.server.node.peers.framing import (
     HANDSHAKE_BYTES_MAX,
     HEADER,

@@ -6,7 +6,7 @@ with a handshake in which it stated that version.
 
 from dataclasses import dataclass
 
-from ticketing.releases import FINISHED
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.leader.transitions import Leadership
 from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.shell import Shell

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.releases import FINISHED
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.locks.table.restore import BadSnapshot
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.settings import NodeSettings, NodeSpec

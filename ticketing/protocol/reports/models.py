@@ -10,7 +10,7 @@ from typing import Annotated, Any, get_args, get_origin
 
 import msgspec
 
-from ticketing.reports.slots import name_slots
+from ticketing.protocol.reports.slots import name_slots
 
 # The bounds keep arithmetic on a malformed response from overflowing.
 Count = Annotated[int, msgspec.Meta(ge=-(10**18), le=10**18)]
@@ -980,7 +980,7 @@ class Disconnected(Model, frozen=True):
 
 
 class AuditAction(Model, frozen=True, omit_defaults=True):
-    """What an audit line reports, as values. `reports/audit.py` has the codes and their sentences."""
+    """What an audit line reports, as values. `protocol/reports/audit.py` has the codes and their sentences."""
 
     code: str = ""
     node: str = ""

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from ticketing.reports.models import Cause, RedundancyLimit
+from ticketing.protocol.reports.models import Cause, RedundancyLimit
 
 _WORDS = {
     "link": ("{nodes} cannot reach each other", "restore the link between the peer ports of {nodes}"),

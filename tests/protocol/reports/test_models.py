@@ -9,7 +9,7 @@ from tests.support.statuses import corrupted, outsider, replies, voter
 from ticketing.cli.commands import clock
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.api_client.keys import display_key, with_token_name
-from ticketing.reports.models import LockDetail, NodeStatus, parse
+from ticketing.protocol.reports.models import LockDetail, NodeStatus, parse
 
 
 def test_unknown_missing_and_null_fields_are_tolerated():

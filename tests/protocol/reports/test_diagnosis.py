@@ -5,9 +5,9 @@ import itertools
 import pytest
 
 from tests.support.statuses import outsider, voter
-from ticketing.inputs.platforms import Platform, Site
-from ticketing.reports.diagnosis import FIRST_PRECONDITION, NO_OLD_NODE, diagnose
-from ticketing.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.diagnosis import FIRST_PRECONDITION, NO_OLD_NODE, diagnose
+from ticketing.protocol.reports.models import NodeStatus, parse
+from ticketing.protocol.reports.platforms import Platform, Site
 
 FORM = "ticketing form"
 START, STATUS, CLOCK = "ticketing node start", "ticketing status", "ticketing clock"

@@ -10,7 +10,13 @@ from ticketing.advice import Command, NextStep, Phrase, Prose, Step, cmd, joined
 from ticketing.advice.phrase import Part
 from ticketing.advice.programs import kubectl
 from ticketing.inputs.addresses import is_loopback
-from ticketing.inputs.platforms import KUBERNETES_PAGE, Platform, Site, UnfinishedChange, in_tools_container
+from ticketing.protocol.reports.platforms import (
+    KUBERNETES_PAGE,
+    Platform,
+    Site,
+    UnfinishedChange,
+    in_tools_container,
+)
 
 START_ALL = cmd.NODE_START(all=True, detach=True)
 """What a terminal suggests for the stopped nodes of this machine. It leaves the terminal free for the next command."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.reports.models import HistoryEvent, to_int
+from ticketing.protocol.reports.models import HistoryEvent, to_int
 
 
 class Occurrence(NamedTuple):

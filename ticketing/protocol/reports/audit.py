@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any
 
-from ticketing.reports.models import AuditAction
+from ticketing.protocol.reports.models import AuditAction
 
 
 class Code(StrEnum):

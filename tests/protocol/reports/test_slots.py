@@ -2,7 +2,7 @@
 
 import pytest
 
-from ticketing.reports.slots import mask_of, name_slots, ranges_of
+from ticketing.protocol.reports.slots import mask_of, name_slots, ranges_of
 
 
 @pytest.mark.parametrize(

@@ -24,9 +24,15 @@ from typing import NamedTuple
 import msgspec
 
 from ticketing.advice import Duration, NextStep, Phrase, Prose, capitalized, cmd, screen_of
-from ticketing.inputs.platforms import Platform, Site
-from ticketing.reports.models import MajorityStatus, MembershipStatus, NodeStatus
-from ticketing.reports.remedies import START_ALL, CheckLinks, ReplaceIfGone, StartNodes, finish_change
+from ticketing.protocol.reports.models import MajorityStatus, MembershipStatus, NodeStatus
+from ticketing.protocol.reports.platforms import Platform, Site
+from ticketing.protocol.reports.remedies import (
+    START_ALL,
+    CheckLinks,
+    ReplaceIfGone,
+    StartNodes,
+    finish_change,
+)
 
 NO_OLD_NODE = "no old node is still running"
 FORM_PRECONDITION = f"make sure that {NO_OLD_NODE} on any host, even paused or cut off"
