@@ -20,12 +20,12 @@ from benchmarks.rawclient import connect, owner
 from benchmarks.sizing import HELD_S, WAIT_S, acquire_frame, ask_many
 from benchmarks.support.cluster import Serving, serving
 from benchmarks.systems.processes import cpu_ns
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import fetch_status
 from ticketing.operate.api_client.listing import fetch_locks
 from ticketing.protocol import frames
 from ticketing.protocol.reports.models import NodeStatus
 from ticketing.server.shell.loop_stats import WINDOW_NS
-from ticketing.units import MS, SECOND
 
 RATIO_MAX = 15
 ITERATION_MAX_MS = 100

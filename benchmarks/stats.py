@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from benchmarks.systems.processes import cpu_ns
 from tests.server.history.sale import FIRST_TOKEN, START_MS, batches
 from tests.support.cluster import COMMAND, Cluster, environment
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.config.edit import set_values
 from ticketing.protocol.reports.models import NOT_SEARCHED
 from ticketing.server.history import blocks
@@ -30,7 +31,6 @@ from ticketing.server.locks.table.record import Ended, WeightedRecord
 from ticketing.server.locks.token_names import holder_label
 from ticketing.server.node.management.draft import Draft, draft_of
 from ticketing.server.node.management.recorder import Batch
-from ticketing.units import MS, SECOND
 
 KEY_GRANTS = 100_000
 SPANS_PER_S = 3

@@ -22,7 +22,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if "ticketing.client.broker" not in sys.modules:
         return
     with contextlib.suppress(ImportError):  # The package is the project's own, or an older release.
-        from ticketing.inputs.distributions import double_installation_warning
+        from ticketing.common.inputs.distributions import double_installation_warning
 
         if warning := double_installation_warning():
             terminalreporter.write_line(f"warning: {warning}", yellow=True)

@@ -7,11 +7,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import get_args
 
-from ticketing.inputs.addresses import ADDRESS_BYTES_MAX
-from ticketing.inputs.client_models import AdminFile, ClientFile
-from ticketing.inputs.contexts import ContextsFile
-from ticketing.inputs.files import FILE_BYTES_MAX
-from ticketing.inputs.reader import PROBLEMS_MAX, _fields, field_names
+from ticketing.common.inputs.addresses import ADDRESS_BYTES_MAX
+from ticketing.common.inputs.client_models import AdminFile, ClientFile
+from ticketing.common.inputs.contexts import ContextsFile
+from ticketing.common.inputs.files import FILE_BYTES_MAX
+from ticketing.common.inputs.reader import PROBLEMS_MAX, _fields, field_names
 from ticketing.operate.config.models import NodeFile, TokensFile
 
 PAGE = Path(__file__).parents[1] / "docs/reference/configuration.md"

@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.text import Text
 
 from ticketing import TicketBroker
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.local.dev_load import Load
 from ticketing.tui.live.app import TopApp

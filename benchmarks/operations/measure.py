@@ -22,7 +22,7 @@ from benchmarks.results import Results
 from benchmarks.sizing import HELD_S, acquire_frame, ask_many
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesCompiled
 from benchmarks.systems.processes import HOST, cpu_ns, python_module
-from ticketing.inputs.layout import CLUSTER_FOLDER
+from ticketing.common.inputs.layout import CLUSTER_FOLDER
 from ticketing.server.run import raise_descriptor_limit
 
 SETTLE_S = 1.2

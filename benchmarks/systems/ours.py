@@ -16,7 +16,7 @@ from benchmarks.systems.processes import PROJECT, free_ports, python_module, wai
 from benchmarks.systems.system import LEASE_S, LockFactory, System
 from tests.project.compiled.runs import COMPILED
 from ticketing import TicketBroker
-from ticketing.inputs.layout import CLUSTER_FOLDER, NODE_FILE
+from ticketing.common.inputs.layout import CLUSTER_FOLDER, NODE_FILE
 from ticketing.operate.api_client.client import AdminAccess, fetch_statuses
 from ticketing.operate.config.directory.create import make_cluster, write_cluster
 from ticketing.server.node.settings import NodeSpec

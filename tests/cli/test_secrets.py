@@ -9,7 +9,7 @@ import pytest
 from tests.deploy.generate import pod_hosts
 from tests.support.needs import missing
 from ticketing import TicketBroker
-from ticketing.inputs.problems import without_secrets
+from ticketing.common.inputs.problems import without_secrets
 
 pytestmark = pytest.mark.usefixtures("isolated")
 

@@ -6,7 +6,7 @@ import sys
 import unittest
 
 from ticketing import TicketBroker
-from ticketing.units import SECOND
+from ticketing.common.units import SECOND
 
 NOT_FOR_A_MUTEX = {
     "test_at_fork_reinit": "private",

@@ -15,7 +15,7 @@ from ticketing.client import (
     TicketError,
 )
 from ticketing.client.options import arguments
-from ticketing.units import SECOND
+from ticketing.common.units import SECOND
 
 NAN, INFINITE = math.nan, math.inf
 

@@ -14,8 +14,8 @@ from tests.support.lock_table import FakeLockTable
 from ticketing import LeaseLost
 from ticketing.client import Ticket, TicketBroker, TicketError
 from ticketing.client.grants.auto_extend import extend_at_ns, pause_ns
+from ticketing.common.units import SECOND
 from ticketing.protocol import frames
-from ticketing.units import SECOND
 
 
 async def acquired(server, broker, lease=30, auto=True):

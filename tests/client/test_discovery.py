@@ -11,8 +11,8 @@ from tests.support.waiting import soon
 from ticketing import AuthError, InvalidInputError, NotConnected, TicketBroker
 from ticketing.client.net import connection
 from ticketing.client.net.pool import HINTED_MAX
+from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
-from ticketing.units import NEVER_NS
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ import ticketing
 import ticketing.fencing
 from tests.conformance.vectors import HTTP_STATUS
 from ticketing import InvalidInputError, QueueFull, TicketBroker, TicketError, TicketErrorKind, Unavailable
-from ticketing.advice import cmd, prose_of
+from ticketing.common.advice import cmd, prose_of
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ from tests.support.fake_server import run_pending
 from tests.support.lock_table import FakeLockTable
 from tests.support.waiting import soon
 from ticketing.client.net.health import Health
+from ticketing.common.units import SECOND
 from ticketing.protocol import frames
-from ticketing.units import SECOND
 
 
 @pytest.fixture

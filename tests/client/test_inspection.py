@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.client_steps import dispatcher_of
 from ticketing import BrokerClosed, Holder, InvalidInputError, LockTimeout, NotConnected, TicketBroker
+from ticketing.common.units import MS
 from ticketing.protocol import frames
 from ticketing.protocol.inspection import HolderInfo, KeyInfo, format_state
-from ticketing.units import MS
 
 HOLDER = HolderInfo(5, 1500, 20_000, 30, 0, 0, "job\u202e", "note", ())
 

@@ -13,9 +13,9 @@ from tests.support.lock_table import FakeLockTable
 from ticketing import LeaseLost
 from ticketing.client import TicketError
 from ticketing.client.calls.acquire import conservative_end_ns
-from ticketing.clock import linux_clock
+from ticketing.common.clock import linux_clock
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
-from ticketing.units import MS, SECOND
 
 RATE = Fraction(1, 1000)
 """The greatest rate error of an elapsed clock."""

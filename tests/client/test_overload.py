@@ -11,9 +11,9 @@ from tests.support.waiting import soon
 from ticketing import LockTimeout, QueueFull, ServerBusy, TicketError, Unavailable
 from ticketing.client.net.overload import is_too_long, lasting_delay_ns
 from ticketing.client.net.window import WINDOW
+from ticketing.common.units import SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import first_line
-from ticketing.units import SECOND
 
 
 def start(broker, wait):

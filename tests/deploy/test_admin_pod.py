@@ -13,7 +13,7 @@ import pytest
 from cryptography import x509
 
 from tests.support.cluster import as_if_upgraded
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate import upgrade
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.errors import AdminError

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 lazy import kubernetes_validate
 
 from tests.deploy.generate import deploy, init, manifests, pod_hosts
+from ticketing.common.units import SECOND
 from ticketing.operate.config.credentials.revisions import record_revision
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values
@@ -20,7 +21,6 @@ from ticketing.operate.deploy.files import render
 from ticketing.protocol.rights import Rights
 from ticketing.server.node.state.initial import permit_is_fresh
 from ticketing.server.shell.state_dir import read_state
-from ticketing.units import SECOND
 
 
 @pytest.mark.framework

@@ -15,10 +15,10 @@ from tests.gateway.support import certificates, gateway_process
 from tests.support.waiting import eventually, soon
 from ticketing import TicketBroker
 from ticketing.client.options import tls as client_tls
+from ticketing.common.inputs.client_file import ConnectionFlags, find_access
 from ticketing.gateway.cluster_file import ClusterFile
 from ticketing.gateway.settings import GatewayLimits, GatewaySettings
 from ticketing.gateway.token_check import connect
-from ticketing.inputs.client_file import ConnectionFlags, find_access
 from ticketing.operate.config.directory.create import make_cluster
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.operate.local.processes import stop_nodes

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from tests.gateway.support import queued
+from ticketing.common.units import SECOND
 from ticketing.gateway import handler, intake
 from ticketing.gateway.intake import BATCH, BATCH_WHEN_BEHIND, Intake
-from ticketing.units import SECOND
 
 
 async def response(reader):

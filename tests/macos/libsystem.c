@@ -1,4 +1,4 @@
-// The functions of macOS that ticketing/macos.py calls, answered from the hidden /proc at PROC.
+// The functions of macOS that ticketing/common/macos.py calls, answered from the hidden /proc at PROC.
 // It also takes away what only Linux has: birth times, a parent's death signal and the adoption of orphans.
 #define _GNU_SOURCE
 #include <dirent.h>

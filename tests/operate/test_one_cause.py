@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.statuses import outsider, replies, voter
 from ticketing.cli.commands.status_page import next_steps
-from ticketing.inputs.client_file import read_admin_file
+from ticketing.common.inputs.client_file import read_admin_file
 from ticketing.operate.api_client.client import AdminAccess, diagnose_replies
 from ticketing.operate.api_client.finding import failed
 from ticketing.operate.api_client.health import cluster_health

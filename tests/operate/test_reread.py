@@ -5,7 +5,7 @@ import os
 import pytest
 
 from ticketing.cli.locking.connection import open_broker
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.common.inputs.client_file import ConnectionFlags
 from ticketing.operate.config.directory.create import make_cluster, write_cluster
 from ticketing.operate.lookup import client_settings
 from ticketing.operate.lookup.reread import current_access

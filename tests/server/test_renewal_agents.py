@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.support.standalone import standalone
 from tests.support.tls_files import CA, CA_USAGE, issue, pem
-from ticketing.certificates import NodeCertificate
+from ticketing.common.certificates import NodeCertificate
 from ticketing.server import service
 from ticketing.server.shell.settings import TlsFiles
 

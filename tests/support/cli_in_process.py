@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 
 from ticketing.cli.main import main
-from ticketing.inputs.reader import read_toml
+from ticketing.common.inputs.reader import read_toml
 
 
 def run(directory, command, code=0):

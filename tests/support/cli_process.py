@@ -10,7 +10,7 @@ import sys
 import termios
 from pathlib import Path
 
-from ticketing import macos
+from ticketing.common import macos
 
 TIMEOUT_S = 60.0
 

@@ -17,7 +17,7 @@ import pytest
 
 from ticketing.client import TicketBroker
 from ticketing.client.runtime import background
-from ticketing.units import SECOND
+from ticketing.common.units import SECOND
 
 BEAT_S = 0.02
 STEP_MAX_NS = 40_000_000

@@ -7,7 +7,7 @@ from textual.widgets import Input
 
 from tests.tui.fake_cluster import FIRST_TOKEN, FakeCluster, Lock, Waiter, contended
 from tests.tui.harness import run_dashboard
-from ticketing.advice import screen_of
+from ticketing.common.advice import screen_of
 from ticketing.operate.api_client.client import operator
 from ticketing.operate.console.text import LEFT_TO_RIGHT_MARK
 from ticketing.tui.live.app import TopApp

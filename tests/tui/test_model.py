@@ -7,13 +7,13 @@ from hypothesis import given, settings
 
 from tests.support.statuses import corrupted
 from tests.tui.fake_cluster import FakeCluster, Lock
+from ticketing.common.units import MS
 from ticketing.protocol.reports.models import LockPage, parse
 from ticketing.tui.json_output import to_json
 from ticketing.tui.model import LockList, Snapshot
 from ticketing.tui.query import Query, rows_for
 from ticketing.tui.render.frame import frame
 from ticketing.tui.state import DashboardState
-from ticketing.units import MS
 
 CLUSTER = FakeCluster()
 NOW_MS = CLUSTER.wall_ms

@@ -14,7 +14,7 @@ import pytest
 
 from tests.tui.harness import run_dashboard
 from ticketing.client import Ticket, TicketBroker, TicketError
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 from ticketing.operate.local.cluster import DevCluster, DevNode
 from ticketing.tui.live.rows import Rows
 

@@ -11,8 +11,8 @@ import pytest
 
 from tests.tui.harness import run_dashboard
 from ticketing import TicketBroker, TicketError
-from ticketing.advice import Selection
 from ticketing.cli.main import main
+from ticketing.common.advice import Selection
 from ticketing.operate.local.cluster import DevCluster
 from ticketing.tui.query import Query
 from ticketing.tui.reader import Reader

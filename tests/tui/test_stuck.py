@@ -4,7 +4,7 @@ from contextlib import aclosing
 
 from tests.tui.fake_cluster import FakeCluster, Lock, Waiter
 from tests.tui.harness import run_dashboard
-from ticketing.advice import Selection
+from ticketing.common.advice import Selection
 from ticketing.tui.query import Query
 from ticketing.tui.reader import Reader
 from ticketing.tui.render.frame import frame

@@ -11,11 +11,11 @@ import pytest
 from tests.cli.inspect.virtual_admin import VirtualAdmin
 from tests.support.terminal import on_terminal
 from tests.support.waiting import until
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.console.cells import utc
 from ticketing.operate.console.text import width_of
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
-from ticketing.units import MS, SECOND
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ import pytest
 
 from tests.cli.inspect.virtual_admin import VIEWER, VirtualAdmin
 from tests.support.waiting import until
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import AdminClient
 from ticketing.operate.api_client.events import EventFeed
 from ticketing.protocol import frames
 from ticketing.server.node.events import EVENTS_MAX
-from ticketing.units import MS, SECOND
 
 
 @pytest.fixture

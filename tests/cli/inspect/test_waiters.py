@@ -11,11 +11,11 @@ from tests.server.node.fake_shell import OWNER
 from tests.server.node.management.scans import finish
 from tests.support.terminal import on_terminal
 from tests.tui.harness import run_dashboard
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
 from ticketing.server.node.management import waiter_search
 from ticketing.server.node.management.waiter_search import WaiterSelection
-from ticketing.units import MS, SECOND
 
 OWNERS = itertools.count(OWNER)
 NOW_US = 10**10

@@ -7,6 +7,7 @@ import itertools
 
 from tests.server.node.fake_shell import OWNER, VirtualCluster
 from tests.support.cli_in_process import run
+from ticketing.common.units import MS
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.protocol import frames
 from ticketing.protocol.reports.models import ProcessStatus
@@ -17,7 +18,6 @@ from ticketing.server.shell.exception_handler import ExceptionHandler
 from ticketing.server.shell.log import Log
 from ticketing.server.shell.net.listener import bind_all, port_of
 from ticketing.server.shell.settings import HistorySettings, ServerSettings
-from ticketing.units import MS
 
 ADMIN, VIEWER = "an-admin-token-of-the-tests", "a-read-only-token-of-the-tests"
 

@@ -19,7 +19,7 @@ from tests.support.threaded_server import ThreadedServer
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.client import LockTimeout, QueueFull, ServerBusy, TicketError, Unavailable
 from ticketing.client.net.pool import AUTH_FAILED
-from ticketing.inputs.client_file import Access, ConnectionFlags, find_access
+from ticketing.common.inputs.client_file import Access, ConnectionFlags, find_access
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.console.errors import CommandFailed, ExitCode
 

@@ -10,7 +10,7 @@ from tests.support.fake_admin import node_status
 from ticketing.cli.locking.connection import LockRequest, _not_acquired
 from ticketing.cli.locking.explain import with_diagnosis
 from ticketing.client import Holder, KeyState
-from ticketing.inputs.client_file import ConnectionFlags, find_access
+from ticketing.common.inputs.client_file import ConnectionFlags, find_access
 from ticketing.operate.console.errors import CommandFailed, ExitCode
 
 

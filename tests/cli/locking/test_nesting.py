@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.support.cli_process import TIMEOUT_S, Ticketing, command, on_terminal
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 
 pytestmark = pytest.mark.process
 

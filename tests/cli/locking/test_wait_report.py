@@ -11,7 +11,7 @@ from ticketing.cli.locking import wait_report
 from ticketing.cli.locking.connection import LockRequest, open_broker, request_lock
 from ticketing.cli.locking.wait_report import QueuePosition
 from ticketing.client import Holder, KeyState
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.waiting import until_sync
 from ticketing import TicketBroker
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.common.inputs.client_file import ConnectionFlags
 from ticketing.operate.api_client.client import fetch_statuses, statuses_of
 from ticketing.operate.local.processes import node_pid
 from ticketing.operate.lookup import admin_access

@@ -14,7 +14,7 @@ from tests.support.cli_process import TIMEOUT_S
 from tests.support.needs import missing
 from tests.support.runbook import examples
 from tests.support.waiting import until_sync
-from ticketing.inputs.client_file import read_admin_file
+from ticketing.common.inputs.client_file import read_admin_file
 from ticketing.operate.config.load import load_node
 from ticketing.operate.config.node_access import access_from_node
 from ticketing.operate.local.log_file import FORMAT_FILE, LOG, format_after_restart
@@ -177,6 +177,6 @@ def test_a_pipe_that_node_toml_names_is_not_read_again(cluster, monkeypatch, sec
     os.mkfifo(file.with_name("pipe"))
     file.write_text(re.sub(rf"(?m)^{secret} = .*", f'{secret}_file = "pipe"', file.read_text()))
     monkeypatch.setattr(
-        "ticketing.inputs.reader.read_secret_file", Mock(side_effect=AssertionError("blocks"))
+        "ticketing.common.inputs.reader.read_secret_file", Mock(side_effect=AssertionError("blocks"))
     )
     assert current_settings(first) is None

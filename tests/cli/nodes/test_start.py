@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cli_process import TIMEOUT_S, command, on_terminal
 from tests.support.waiting import until_sync
-from ticketing.inputs.addresses import parse_address
+from ticketing.common.inputs.addresses import parse_address
 
 pytestmark = pytest.mark.process
 START = ("node", "start", "--all", "--detach", "--json")

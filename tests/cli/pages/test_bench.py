@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.terminal import on_terminal
 from ticketing.cli.commands import bench
+from ticketing.common.units import SECOND
 from ticketing.operate.local.bench_load import Samples, statistics
-from ticketing.units import SECOND
 
 ARRIVALS = {"planned": 4, "started": 4, "late": 0, "behind": False, "held_back": 0}
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.support.statuses import outsider, replies, voter
-from ticketing.advice import HINT, NextStep, cmd, screen_of
 from ticketing.cli.commands.status_page import next_steps
+from ticketing.common.advice import HINT, NextStep, cmd, screen_of
 from ticketing.operate.api_client.client import diagnose_replies, site_of, statuses_of
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.console.page.layout import Layout

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.support.terminal import on_terminal, terminal
-from ticketing.advice import HINT, Selection, cmd
 from ticketing.cli.locking.background_stderr import background_stderr
 from ticketing.cli.main import main
+from ticketing.common.advice import HINT, Selection, cmd
 from ticketing.operate.console import errors
 from ticketing.operate.console.errors import addressing
 

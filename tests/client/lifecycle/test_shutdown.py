@@ -21,8 +21,8 @@ from ticketing.client.net.requests import Retryable
 from ticketing.client.net.session import Session
 from ticketing.client.runtime.background import BackgroundLoop
 from ticketing.client.system.futures import post
+from ticketing.common.units import SECOND
 from ticketing.protocol import frames
-from ticketing.units import SECOND
 
 KEYS = [f"key-{number}" for number in range(6)]
 

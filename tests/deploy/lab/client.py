@@ -21,7 +21,7 @@ from pathlib import Path
 from ticketing import TicketBroker
 
 # The upgrade tests run this program with older releases, which may lack these modules.
-lazy from ticketing.inputs.client_file import read_client_file
+lazy from ticketing.common.inputs.client_file import read_client_file
 lazy from ticketing.operate.diagnostics.port_probe import probe
 lazy from ticketing.protocol.fields import split_address
 lazy from ticketing.protocol.handshake import READY, ClientHandshake

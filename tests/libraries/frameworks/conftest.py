@@ -6,7 +6,7 @@ import pytest
 
 from tests.libraries.frameworks.harness import Processes
 from ticketing import TicketBroker
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.common.inputs.client_file import ConnectionFlags
 from ticketing.operate.api_client.listing import fetch_locks
 from ticketing.operate.lookup.settings import admin_access
 

@@ -16,7 +16,7 @@ from tests.support.tls_files import (
     issue,
     write_tls_files,
 )
-from ticketing.certificates import NodeCertificate, chain_periods
+from ticketing.common.certificates import NodeCertificate, chain_periods
 
 
 @pytest.mark.parametrize("case", VALID + INVALID)

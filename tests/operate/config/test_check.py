@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.check import check_path, effective_values
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.config.edit import set_values

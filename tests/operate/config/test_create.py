@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.directory.create import Cluster, plan_cluster, write_cluster
 from ticketing.operate.config.load import load_node
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.edit import edited, set_values
 
 FILE = """\

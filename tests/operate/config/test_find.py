@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.config.directory.find import choose_node, node_files, search_path
 from ticketing.server.shell.state_dir import StateLock

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.load import LoadedNode, load_node
 
 SECRETS = """

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.check import check_path, effective_values
 from ticketing.operate.config.credentials.named_files import put_named, remove_named
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.inputs.problems import ConfigError
-from ticketing.inputs.reader import read_toml
+from ticketing.common.inputs.problems import ConfigError
+from ticketing.common.inputs.reader import read_toml
 from ticketing.operate.config.credentials.ca_files import add_ca, use_ca
 from ticketing.operate.config.credentials.revisions import record_revision
 from ticketing.operate.config.credentials.secret_files import add_secret

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from ticketing.advice import HINT, NO_SELECTION, cmd
+from ticketing.common.advice import HINT, NO_SELECTION, cmd
 from ticketing.operate.console.page.blocks import WIDE, Column, Facts, Table, Verdict, message
 from ticketing.operate.console.page.layout import Layout
 from ticketing.operate.console.text import ASCII, UNICODE, Cell, Tone, plain

@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing.advice import Duration
+from ticketing.common.advice import Duration
 from ticketing.operate.console.numbers import (
     bar,
     count,

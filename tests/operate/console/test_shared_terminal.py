@@ -18,7 +18,7 @@ slow = pytest.mark.slow
 DISPLAY = """
 import contextlib, sys, time
 from pathlib import Path
-from ticketing.advice import Selection
+from ticketing.common.advice import Selection
 from ticketing.operate.console import steps
 from ticketing.operate.console.ownership import watch_ownership
 from ticketing.operate.console.page.footer import Footer

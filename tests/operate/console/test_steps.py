@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.terminal import terminal
-from ticketing.advice import HINT, Selection, cmd
+from ticketing.common.advice import HINT, Selection, cmd
 from ticketing.operate.console import errors, steps
 from ticketing.operate.console.errors import CommandFailed, addressing, say, warn
 from ticketing.operate.console.page.board import Board

@@ -14,7 +14,7 @@ from tests.support.fake_admin import FakeAdmin, Reply, Request, error, node_stat
 from tests.support.threaded_server import ThreadedServer
 from tests.support.tls_files import HOST, INVALID, VALID, write_tls_files
 from ticketing.client.net.reasons import CHECK_PORT
-from ticketing.inputs.client_file import Access, read_admin_file
+from ticketing.common.inputs.client_file import Access, read_admin_file
 from ticketing.operate.api_client.client import AdminAccess, diagnose_replies
 from ticketing.operate.api_client.client import Reply as NodeReply
 from ticketing.operate.api_client.errors import AdminError

@@ -8,7 +8,7 @@ import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from tests.support.cli_in_process import exported_secret
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 from ticketing.operate.config.credentials.secret_files import KINDS
 from ticketing.operate.config.edit import set_values
 from ticketing.operate.config.load import load_node

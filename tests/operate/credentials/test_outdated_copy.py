@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from tests.operate.credentials.hosts import NODES
-from ticketing.inputs.client_file import read_admin_file
+from ticketing.common.inputs.client_file import read_admin_file
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES, trusts
-from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.config.credentials.certificate_files import host_names
 from ticketing.operate.config.directory.cluster import ClusterDirectory

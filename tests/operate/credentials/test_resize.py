@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
 from ticketing.operate.config.credentials.certificate_files import host_names
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values

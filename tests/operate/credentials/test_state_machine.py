@@ -21,7 +21,7 @@ import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, trusts
 from tests.support.sampling import sample
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 from ticketing.operate.config.credentials.certificate_files import load_certificates
 from ticketing.operate.config.credentials.secret_files import KINDS, by_fingerprint
 from ticketing.operate.config.directory.cluster import ClusterDirectory

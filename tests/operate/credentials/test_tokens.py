@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
-from ticketing.inputs.client_file import read_client_file
+from ticketing.common.inputs.client_file import read_client_file
 from ticketing.operate.config.credentials.secret_files import KINDS
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values

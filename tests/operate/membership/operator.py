@@ -8,10 +8,10 @@ import re
 import shutil
 from pathlib import Path
 
-from ticketing.inputs.client_file import read_admin_file
+from ticketing.common.inputs.client_file import read_admin_file
+from ticketing.common.units import SECOND
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.diagnostics.checks import unfinished_operations
-from ticketing.units import SECOND
 
 PATIENCE_NS = 6 * SECOND
 """The operator presses Ctrl-C after this long without a new line, unless the last one names a longer wait."""

@@ -12,13 +12,13 @@ import msgspec
 
 from tests.operate.membership.operator import COMMANDS_MAX, Operator, Violation
 from tests.operate.membership.site import Site
-from ticketing.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.units import SECOND
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.config.load import load_node
 from ticketing.operate.config.replacement import unfinished_changes, unfinished_replacements
 from ticketing.server.node.settings import NODES
-from ticketing.units import SECOND
 
 EVENTS_MAX = 2
 STRAY_EXIT_S = 10

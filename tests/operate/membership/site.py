@@ -22,10 +22,11 @@ import pytest
 
 from tests.server.node.fake_shell import FakeLink, Machine, World
 from ticketing.cli.main import main
-from ticketing.inputs.addresses import is_loopback, parse_address
-from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.layout import OPERATIONS_FILE
-from ticketing.inputs.lines import find_lines
+from ticketing.common.inputs.addresses import is_loopback, parse_address
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.layout import OPERATIONS_FILE
+from ticketing.common.inputs.lines import find_lines
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import AdminClient, Reply
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.config import check, edit, load
@@ -42,7 +43,6 @@ from ticketing.server.node.errors import CannotError
 from ticketing.server.node.membership.rejoin import FAILED, START_OVER
 from ticketing.server.node.settings import NODES
 from ticketing.server.node.state_files import PERMIT, REPLACE
-from ticketing.units import MS, SECOND
 
 CLOCK_STEP = 100
 LIST_WRITE_NS = 30 * MS

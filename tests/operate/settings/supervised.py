@@ -12,6 +12,7 @@ import msgspec
 
 from tests.operate.membership.site import Host, Site
 from tests.server.node.fake_shell import OWNER
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.config.load import load_node
@@ -22,7 +23,6 @@ from ticketing.server.node.errors import CannotError
 from ticketing.server.node.membership.rejoin import START_AGAIN
 from ticketing.server.shell import chrony
 from ticketing.server.shell.settings import changed_keys
-from ticketing.units import MS, SECOND
 
 HOSTS = ("a", "b", "c")
 

@@ -15,12 +15,12 @@ import pytest
 import tomli_w
 
 from tests.operate.settings.supervised import serving
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
+from ticketing.common.units import SECOND
 from ticketing.operate.config.load import load_node
 from ticketing.operate.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.operate.config.node_settings import restoring, settings_of
 from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
-from ticketing.units import SECOND
 
 pytestmark = pytest.mark.slow
 

@@ -7,11 +7,11 @@ import pytest
 from tests.operate.settings.supervised import serving
 from tests.support.cluster import as_if_upgraded
 from tests.support.sampling import sample
+from ticketing.common.units import SECOND
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.config.load import load_node
 from ticketing.server.admin.status_json import status_json
-from ticketing.units import SECOND
 
 pytestmark = pytest.mark.slow
 

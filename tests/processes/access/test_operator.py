@@ -15,7 +15,7 @@ from tests.support.terminal import process_on_terminal
 from tests.support.wire import SessionClosedError
 from tests.tui.harness import run_dashboard
 from ticketing import AuthError, Indeterminate, TicketBroker
-from ticketing.inputs.client_file import read_admin_file
+from ticketing.common.inputs.client_file import read_admin_file
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.protocol import frames
 

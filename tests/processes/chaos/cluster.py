@@ -13,7 +13,7 @@ import aiohttp
 from tests.processes.chaos.machines import Machine
 from tests.support.cluster import COMMAND, CommandResult, environment
 from tests.support.namespaces import Network
-from ticketing.inputs.client_file import read_admin_file
+from ticketing.common.inputs.client_file import read_admin_file
 
 OPERATOR = "ops"
 POLL_EVERY_S = 0.4

@@ -9,9 +9,9 @@ from tests.support.cluster import PROJECT, wait_status
 from tests.support.sampling import sample
 from tests.support.waiting import until, until_async
 from ticketing import TicketBroker
-from ticketing.clock import elapsed_ns
+from ticketing.common.clock import elapsed_ns
+from ticketing.common.units import SECOND
 from ticketing.server.shell.state_dir import LeaseFile
-from ticketing.units import SECOND
 
 
 async def stop_all(cluster, *, clean):

@@ -7,7 +7,7 @@ import pytest
 
 from tests.processes.procedures.sshd import SERVICE_UID, running_sshd
 from tests.support.needs import missing
-from ticketing.inputs.client_models import PushTable
+from ticketing.common.inputs.client_models import PushTable
 from ticketing.operate.config.directory.journal import digest
 from ticketing.operate.config.external import Pair
 from ticketing.operate.console.errors import CommandFailed

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from tests.processes.workload.record import Recorder
 from ticketing.client import Event, EventKind, IndeterminateCancelledError, Ticket, TicketBroker, TicketError
+from ticketing.common.inputs.client_file import read_client_file
 from ticketing.fencing import StaleTokenError
-from ticketing.inputs.client_file import read_client_file
 
 COLD_KEYS = 300
 SEATS = tuple(f"seat-{number}" for number in range(16))

@@ -17,7 +17,7 @@ from ticketing.cli.commands.doctor import find_target
 from ticketing.cli.main import main
 from ticketing.client import InvalidInputError
 from ticketing.client.options.access import ConfigFile
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.common.inputs.client_file import ConnectionFlags
 from ticketing.operate.lookup import CURRENT_CONTEXT, admin_settings, client_settings, job_variables, locate
 
 

@@ -16,7 +16,7 @@ COMPILED = PROJECT / ".compiled"
 _RUN = """
 import json, sys
 from tests.sim.run import run_seed
-from ticketing.native import is_compiled
+from ticketing.common.native import is_compiled
 results = []
 for seed in json.loads(sys.argv[1]):
     result = run_seed(seed, digest=True)

@@ -12,6 +12,7 @@ from tests.server.history.grants import at, found, set_free, write
 from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
 from tests.support.waiting import until
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.protocol.reports.models import mentions
@@ -23,7 +24,6 @@ from ticketing.server.locks.token_names import holder_label
 from ticketing.server.node.management.recorder import RELEASED, REVOKED, Batch, rows_of, running_entry
 from ticketing.server.raft.types import MIB
 from ticketing.server.shell.settings import HistorySettings
-from ticketing.units import MS, SECOND
 
 
 def test_default_size_holds_a_day_at_ten_grants_a_second(store):

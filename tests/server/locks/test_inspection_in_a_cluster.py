@@ -1,9 +1,9 @@
 """Inspections and watches against whole nodes, on a fake network."""
 
 from tests.server.node.fake_shell import OWNER, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.inspection import parse_state
-from ticketing.units import MS, SECOND
 
 
 def acquire(cluster, note):

@@ -13,6 +13,7 @@ import msgspec
 
 from tests.server.node.inspected import InspectedNode
 from tests.server.node.stored_bound import belongs_to, cover_of
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.handshake import ClientHandshake
@@ -23,7 +24,6 @@ from ticketing.server.node.shell import Link
 from ticketing.server.node.snapshots import saved_state
 from ticketing.server.node.state_files import LeaseBound
 from ticketing.server.raft.types import RaftSettings
-from ticketing.units import MS, SECOND
 
 LATENCY_NS = 1 * MS
 START_WALL_NS = 1_800_000_000 * SECOND

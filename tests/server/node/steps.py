@@ -3,10 +3,10 @@
 import msgspec
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster
+from ticketing.common.units import MS
 from ticketing.protocol import frames
 from ticketing.server.node.settings import OperatorCommand
 from ticketing.server.raft.types import RaftSettings
-from ticketing.units import MS
 
 
 def voter(machine: Machine) -> bool:

@@ -6,8 +6,8 @@ import pytest
 from tests.server.node.bootstrap.steps import configure
 from tests.server.node.fake_shell import VirtualCluster, formed
 from tests.server.node.steps import hold, voter
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def upgraded(count=3):

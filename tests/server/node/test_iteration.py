@@ -3,6 +3,7 @@
 import pytest
 
 from tests.server.node.fake_shell import OWNER, Client, Machine, VirtualCluster, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node.leader.state import AMPLE_BYTES
@@ -11,7 +12,6 @@ from ticketing.server.node.settings import NodeLimits
 from ticketing.server.node.state.members import MembersChange
 from ticketing.server.raft import messages
 from ticketing.server.raft.types import ConfigurationChange, Member, RaftSettings
-from ticketing.units import MS, SECOND
 
 
 def drop_acks(cluster: VirtualCluster) -> None:

@@ -5,6 +5,7 @@ from itertools import count, pairwise
 import pytest
 
 from tests.server.node.fake_shell import OWNER, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.event_text import describe
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
@@ -12,7 +13,6 @@ from ticketing.protocol.reports.models import StreamEvent, parse
 from ticketing.protocol.rights import Rights
 from ticketing.server.locks.manager.granting import liveness
 from ticketing.server.locks.manager.granting.lost_clients import LAST_CHANCE_VISITS
-from ticketing.units import MS, SECOND
 
 KINDS = {"lock": {}, "key set": {"keys": b"j k"}, "permit": {"limit": 1}}
 

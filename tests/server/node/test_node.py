@@ -1,8 +1,8 @@
 """Bootstrap, grants and failover on whole nodes."""
 
 from tests.server.node.fake_shell import OWNER, VirtualCluster, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
-from ticketing.units import MS, SECOND
 
 
 def test_first_node_leads_without_an_election_timeout() -> None:

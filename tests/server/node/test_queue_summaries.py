@@ -3,12 +3,12 @@
 import pytest
 
 from tests.server.node.fake_shell import OWNER, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.server.locks.manager.leader_changes import keys_with_waiters
 from ticketing.server.node.leader.summaries import QueueSummary
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 class Queues:

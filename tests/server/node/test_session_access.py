@@ -5,11 +5,11 @@ import pytest
 
 from tests.server.node.fake_shell import OWNER, formed
 from tests.server.node.tokens import TEAM, acquire, reply_to
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import ClientHandshake
 from ticketing.protocol.rights import Rights
 from ticketing.server.node.clients.background import CLOSE_SLICE, SCAN_SLICE, SCAN_TICKS
-from ticketing.units import MS, SECOND
 
 
 def reload(cluster, full=("full",), **named):

@@ -6,10 +6,10 @@ import pytest
 
 from tests.server.node.fake_shell import VirtualCluster
 from tests.server.node.tokens import FIRST, SECOND_FILES, files, push, reply_to, start
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.handshake import ClientHandshake
 from ticketing.server.node.clients.token_sync import ROLLOUT_NS
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def log_in(machine, token):

@@ -3,11 +3,11 @@
 import pytest
 
 from tests.server.node.fake_shell import LATENCY_NS, OWNER, Client, VirtualCluster, formed
-from ticketing.native import is_compiled
+from ticketing.common.native import is_compiled
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.clients.requests import State
 from ticketing.server.node.settings import NodeLimits
-from ticketing.units import MS, SECOND
 
 needs_sources = pytest.mark.skipif(is_compiled(), reason="replaces a method to count its calls")
 

@@ -1,8 +1,8 @@
 """The round trip that docs/operations/plan.md says the default timing tolerates."""
 
 from tests.server.node import fake_shell
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
-from ticketing.units import MS, SECOND
 
 
 def test_a_cluster_keeps_and_replaces_its_leader_at_a_round_trip_of_200_ms(monkeypatch):

@@ -5,7 +5,8 @@ import pytest
 
 from tests.server.node.fake_shell import OWNER, FakeLink, Machine, VirtualCluster, formed
 from tests.server.node.steps import SMALL_LOG, hold
-from ticketing.native import is_compiled
+from ticketing.common.native import is_compiled
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.server.locks.table.table import LockTable
@@ -15,7 +16,6 @@ from ticketing.server.node.snapshots import stream as snapshots
 from ticketing.server.node.state.members import Members
 from ticketing.server.node.state.replicated import DomainInfo
 from ticketing.server.raft.types import Base, Configuration, Member
-from ticketing.units import MS, SECOND
 
 
 def rejoined(machine: Machine) -> bool:

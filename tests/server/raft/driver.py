@@ -4,6 +4,7 @@ import random
 from collections.abc import Sequence
 
 from tests.server.raft.invariants import Witness
+from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.messages import (
@@ -31,7 +32,6 @@ from ticketing.server.raft.types import (
     RaftSettings,
     first_base,
 )
-from ticketing.units import MS
 
 A, B, C, D, E = (Member(number, 1000 + number) for number in range(1, 6))
 THREE = Configuration((A, B, C))

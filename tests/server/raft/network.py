@@ -12,6 +12,7 @@ from typing import NamedTuple
 from tests.server.raft.driver import output_of
 from tests.server.raft.invariants import Witness
 from tests.support.violation import Violation
+from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.messages import AppendReply, Message, decode, decode_change, encode
@@ -26,7 +27,6 @@ from ticketing.server.raft.types import (
     RaftSettings,
     first_base,
 )
-from ticketing.units import MS
 
 S = 1000 * MS
 

@@ -7,9 +7,9 @@ configuration that may be in effect, because that loses the state by design.
 from collections.abc import Callable
 
 from tests.server.raft.network import Network, Process, S
+from ticketing.common.units import MS
 from ticketing.server.raft.membership import ChangeRefused, swapping, with_learner, without_learner
 from ticketing.server.raft.types import ConfigurationChange, Member, RaftSettings
-from ticketing.units import MS
 
 SMALL = RaftSettings(
     heartbeat_ns=40 * MS,

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from tests.server.raft.driver import refusal_of
 from tests.server.raft.formatting import show_configuration, show_entries, show_progress
 from tests.server.raft.scripted_cluster import Envelope, Process, ScriptedCluster, Snapshot
+from ticketing.common.units import MS
 from ticketing.server.raft.membership import ChangeRefused, swapping, with_learner, without_learner
 from ticketing.server.raft.types import Configuration, ConfigurationChange, RaftSettings
-from ticketing.units import MS
 
 INDENT = "    "
 """Indented lines are transcript, and all others are script."""

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from tests.server.raft.driver import output_of
 from tests.server.raft.formatting import show_configuration, show_entry, show_message
 from tests.server.raft.invariants import Witness
+from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.messages import AppendEntries, Message, WireEntry, decode, encode
@@ -25,7 +26,6 @@ from ticketing.server.raft.types import (
     RaftSettings,
     first_base,
 )
-from ticketing.units import MS
 
 ROUNDS_MAX = 200
 """More delivery rounds than this in one `stabilise` mean a message loop."""

@@ -6,12 +6,12 @@ import pytest
 
 from tests.server.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, change, commands, leader, only
 from tests.server.raft.network import Network
+from ticketing.common.units import MS
 from ticketing.server.raft.election import CAMPAIGN_STAGGER_NS, Role
 from ticketing.server.raft.membership import swapping, with_learner
 from ticketing.server.raft.messages import AppendEntries, TimeoutNow
 from ticketing.server.raft.progress import Flow
 from ticketing.server.raft.types import ConfigurationChange, RaftSettings
-from ticketing.units import MS
 
 DEFAULTS = RaftSettings()
 

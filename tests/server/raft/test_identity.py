@@ -1,10 +1,10 @@
 """Member identity: other incarnations, unknown senders and rolled-back processes."""
 
 from tests.server.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, change, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.membership import with_learner
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply, VoteRequest
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import MS
 
 B_AGAIN = Member(B.node_id, 777)
 A_AGAIN = Member(A.node_id, 777)

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from tests.server.raft.network import Network, Process, S
+from ticketing.common.units import MS
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.membership import swapping, with_learner
 from ticketing.server.raft.messages import (
@@ -25,7 +26,6 @@ from ticketing.server.raft.types import (
     Member,
     RaftSettings,
 )
-from ticketing.units import MS
 
 
 def others(network: Network, member: Member) -> list[Member]:

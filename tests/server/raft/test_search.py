@@ -6,7 +6,7 @@ import pytest
 
 from tests.server.raft.search.observed import Reached
 from tests.server.raft.search.run import QUICK, SLOW, explain, missed, run_seed
-from ticketing.native import is_compiled
+from ticketing.common.native import is_compiled
 from ticketing.server.raft.replica import Replica
 
 

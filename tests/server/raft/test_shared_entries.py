@@ -7,6 +7,7 @@ one, could ask. It commits only what a later configuration proves to be committe
 import pytest
 
 from tests.server.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, commands, leader
+from ticketing.common.units import MS
 from ticketing.server.raft.election import CAMPAIGN_STAGGER_NS, FUTILE_CAMPAIGNS
 from ticketing.server.raft.membership import with_learner
 from ticketing.server.raft.messages import (
@@ -17,7 +18,6 @@ from ticketing.server.raft.messages import (
     encode_change,
 )
 from ticketing.server.raft.types import ConfigurationChange, EntryKind, RaftSettings
-from ticketing.units import MS
 
 
 def orphan(me, count, *, campaigns=1, configuration=FIVE, settings=None):

@@ -2,10 +2,10 @@
 
 from tests.server.raft.driver import A, B, C, D, Driver, commands, leader, only
 from tests.server.raft.learner_setup import SIZE, progress, refuse, with_blank_learner, write
+from ticketing.common.units import MS
 from ticketing.server.raft.messages import AppendEntries
 from ticketing.server.raft.progress import Flow
 from ticketing.server.raft.types import BLANK, Base, Configuration, RaftSettings
-from ticketing.units import MS
 
 # --- the leader
 

@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.server.raft.driver import B, C, Driver, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply
-from ticketing.units import MS
 
 S = 1000 * MS
 

@@ -9,11 +9,11 @@ import pytest
 
 import ticketing
 from tests.server.node.fake_shell import formed
+from ticketing.common.units import SECOND
 from ticketing.operate.api_client.stored_events import with_values
 from ticketing.protocol.reports import audit
 from ticketing.protocol.reports.models import AuditAction, StreamEvent
 from ticketing.server.shell.log_text import _TEMPLATES, describe
-from ticketing.units import SECOND
 
 
 def log_calls():

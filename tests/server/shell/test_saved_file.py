@@ -10,13 +10,13 @@ from tests.server.node.bootstrap.steps import acquire
 from tests.server.node.fake_shell import formed
 from tests.support.file_times import wait_for_a_new_file_time
 from tests.support.needs import missing
-from ticketing.durable import write_atomically
+from ticketing.common.durable import write_atomically
+from ticketing.common.units import SECOND
 from ticketing.server.node.snapshots.saved_state import CannotResumeError
 from ticketing.server.node.state_files import LEASES, RECORD, SAVED, Epoch, LeaseBound
 from ticketing.server.shell import seal, state_dir
 from ticketing.server.shell.saved_file import SavedFile, saved_until_ms
 from ticketing.server.shell.state_dir import LeaseFile
-from ticketing.units import SECOND
 
 BOUND = LeaseBound(Epoch("0123456789abcdef", (1,), 1), 1, 998_000, exact_index=3)
 

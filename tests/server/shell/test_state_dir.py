@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from ticketing import durable
-from ticketing.durable import write_atomically
+from ticketing.common import durable
+from ticketing.common.durable import write_atomically
 from ticketing.server.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.server.node.state_files import REPLACE
 from ticketing.server.shell.state_dir import (

@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from tests.server.overwrite import overwrite
 from tests.support.file_times import wait_for_a_new_file_time
-from ticketing.durable import write_atomically
+from ticketing.common.durable import write_atomically
 from ticketing.server.node.state_files import (
     LEASES,
     LEASES_COPY,

@@ -14,8 +14,8 @@ import pytest
 
 from tests.server.overwrite import overwrite
 from tests.support.file_times import wait_for_a_new_file_time
-from ticketing import macos
-from ticketing.durable import write_atomically
+from ticketing.common import macos
+from ticketing.common.durable import write_atomically
 from ticketing.server.node.state_files import (
     LEASES,
     LEASES_COPY,

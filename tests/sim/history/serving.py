@@ -2,7 +2,7 @@
 
 from tests.server.locks.inspection import is_starved
 from tests.sim.world import MS, World
-from ticketing.units import NEVER_NS
+from ticketing.common.units import NEVER_NS
 lazy from tests.sim.process import Process
 lazy from ticketing.server.node.leader.state import ServingLeader
 

@@ -1,9 +1,9 @@
 """`ticketing acquire`."""
 
-from ticketing.advice import cmd
 from ticketing.cli.completers import complete_key
 from ticketing.cli.locking.acquire import execute
 from ticketing.cli.options import example, lock_command
+from ticketing.common.advice import cmd
 
 _HELP = f"""Acquire a lock and print its fencing token.
 

@@ -1,9 +1,9 @@
 """`ticketing extend`."""
 
-from ticketing.advice import cmd
 from ticketing.cli.completers import complete_key_and_token
 from ticketing.cli.locking.extend import execute
 from ticketing.cli.options import example, lock_command
+from ticketing.common.advice import cmd
 
 _HELP = f"""Extend a lock's lease.
 

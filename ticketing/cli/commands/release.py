@@ -1,9 +1,9 @@
 """`ticketing release`."""
 
-from ticketing.advice import cmd
 from ticketing.cli.completers import complete_key_and_token
 from ticketing.cli.locking.release import execute
 from ticketing.cli.options import example, lock_command
+from ticketing.common.advice import cmd
 
 _HELP = f"""Release a lock.
 

@@ -1,6 +1,6 @@
 """The time limits of a session. See design/specification.md#connections."""
 
-from ticketing.units import MS, SECOND
+from ticketing.common.units import MS, SECOND
 
 STEP_NS = 3 * SECOND
 """Timeout for each of TCP connect, TLS, banner and first line."""

@@ -20,10 +20,11 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from ticketing import __version__
-from ticketing.advice import Prose, joined, prose_of
-from ticketing.advice.programs import KUBECTL
-from ticketing.inputs.addresses import is_loopback, parse_address
-from ticketing.inputs.client_file import AdminSettings
+from ticketing.common.advice import Prose, joined, prose_of
+from ticketing.common.advice.programs import KUBECTL
+from ticketing.common.inputs.addresses import is_loopback, parse_address
+from ticketing.common.inputs.client_file import AdminSettings
+from ticketing.common.tls_errors import has_expired
 from ticketing.operate.api_client import names, port_forward
 from ticketing.operate.api_client.errors import (
     DNS_HINT,
@@ -40,7 +41,6 @@ from ticketing.operate.api_client.trust import Trust
 from ticketing.protocol.reports.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.protocol.reports.models import ErrorBody, NodeStatus, parse
 from ticketing.protocol.reports.platforms import Platform, Site, UnfinishedChange, in_pod
-from ticketing.protocol.tls_errors import has_expired
 
 RESPONSE_BYTES_MAX = 16 << 20
 """Far more than the largest page of a list."""

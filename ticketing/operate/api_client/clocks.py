@@ -5,7 +5,7 @@ They are notices, because one wrong clock stops no grants. The verdict says when
 
 from collections.abc import Iterator, Sequence
 
-from ticketing.advice import cmd
+from ticketing.common.advice import cmd
 from ticketing.operate.api_client.finding import Finding
 from ticketing.protocol.reports.diagnosis import fails_chrony_check
 from ticketing.protocol.reports.models import NodeStatus

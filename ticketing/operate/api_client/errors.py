@@ -4,7 +4,7 @@ import re
 from typing import Any
 lazy import ssl
 
-from ticketing.advice import Prose, cmd, joined
+from ticketing.common.advice import Prose, cmd, joined
 
 DNS_HINT = (
     "check the name servers in /etc/resolv.conf and the configured host names; "

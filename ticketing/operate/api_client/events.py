@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ticketing.common.units import MS
 from ticketing.operate.api_client.client import AdminClient, Reply, require_any, with_query
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.event_text import describe
 from ticketing.operate.api_client.stored_events import with_values
 from ticketing.protocol.reports.models import PAGE_MAX, StreamEvent, objects, parse
-from ticketing.units import MS
 
 STREAMED_KINDS = ("leader", "gate", "member", "overload", "lock", "audit")
 KINDS = (*STREAMED_KINDS, "node")

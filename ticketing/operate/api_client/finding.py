@@ -5,7 +5,7 @@ from typing import Literal
 
 import msgspec
 
-from ticketing.advice import Prose, joined
+from ticketing.common.advice import Prose, joined
 
 Level = Literal["fault", "warning", "notice", "skipped", "ok"]
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from ticketing.advice import Prose, cmd
+from ticketing.common.advice import Prose, cmd
 from ticketing.operate.api_client.client import Reply, diagnose_replies, site_of, statuses_of
 from ticketing.operate.api_client.clocks import clock_findings
 from ticketing.operate.api_client.details import detail_findings, node_expiry

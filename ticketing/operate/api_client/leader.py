@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
-from ticketing.advice import cmd
+from ticketing.common.advice import cmd
 from ticketing.operate.api_client.client import (
     TIMEOUT_S,
     AdminAccess,

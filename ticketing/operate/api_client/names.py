@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from ticketing.inputs.addresses import is_name
+from ticketing.common.inputs.addresses import is_name
 from ticketing.operate.api_client.port_forward import forwarded_port, is_forwarded
 lazy from ticketing.client.net.resolver import Resolver, SocketAddress
 

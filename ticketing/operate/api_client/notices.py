@@ -8,7 +8,7 @@ import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from ticketing.advice import Duration, Prose, cmd
+from ticketing.common.advice import Duration, Prose, cmd
 from ticketing.operate.api_client.finding import Finding
 from ticketing.operate.api_client.slow_leader import slow_leader_findings
 from ticketing.protocol.fields import escaped

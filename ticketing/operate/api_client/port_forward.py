@@ -9,7 +9,7 @@ import threading
 import time
 lazy import tempfile
 
-from ticketing.advice.programs import KUBECTL
+from ticketing.common.advice.programs import KUBECTL
 from ticketing.protocol.reports.platforms import Pod, pod_at
 
 START_S = 20.0

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.advice import Prose, cmd
+from ticketing.common.advice import Prose, cmd
 from ticketing.operate.api_client.client import Reply, statuses_of
 from ticketing.operate.api_client.errors import AGENT_HINT
 from ticketing.protocol.reports.diagnosis import serving_leader

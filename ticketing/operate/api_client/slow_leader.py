@@ -7,7 +7,7 @@ TicketingLeaderSlow compares the same times, but does not ask whether the faster
 from collections.abc import Iterator, Sequence
 from statistics import median
 
-from ticketing.advice import cmd
+from ticketing.common.advice import cmd
 from ticketing.operate.api_client.details import BUSY_WARNING
 from ticketing.operate.api_client.finding import Finding
 from ticketing.protocol.reports.models import NodeStatus

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 
 import h11
 
-from ticketing.inputs.addresses import Address, parse_address
+from ticketing.common.inputs.addresses import Address, parse_address
 from ticketing.operate.api_client import names
 
 CONNECTIONS_MAX = 6

@@ -4,10 +4,10 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 
-from ticketing.inputs.files import FILE_BYTES_MAX
+from ticketing.common.inputs.files import FILE_BYTES_MAX
+from ticketing.common.paths import is_file
+from ticketing.common.tls_trust import trusting
 from ticketing.operate.api_client.errors import AdminError, tls_reason
-from ticketing.paths import is_file
-from ticketing.protocol.tls_trust import trusting
 
 
 class Trust:

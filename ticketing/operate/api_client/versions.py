@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from ticketing.advice import cmd
+from ticketing.common.advice import cmd
 from ticketing.operate.api_client.client import AdminClient, Reply, platform_of, statuses_of
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.finding import Finding, passed, warned

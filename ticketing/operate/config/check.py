@@ -4,20 +4,20 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.certificates import CertificateCheck, NodeCertificate
-from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.client_models import AdminFile, ClientFile
-from ticketing.inputs.contexts import ContextsFile, context_warnings
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CONTEXTS_FILE, NODE_FILE
-from ticketing.inputs.problems import ConfigError, Problem, config_error
-from ticketing.inputs.reader import TomlFile, field_names, is_secret, read_toml
-from ticketing.inputs.values import parse_token
+from ticketing.common.certificates import CertificateCheck, NodeCertificate
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.client_models import AdminFile, ClientFile
+from ticketing.common.inputs.contexts import ContextsFile, context_warnings
+from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, CONTEXTS_FILE, NODE_FILE
+from ticketing.common.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.inputs.reader import TomlFile, field_names, is_secret, read_toml
+from ticketing.common.inputs.values import parse_token
+from ticketing.common.paths import exists, is_dir, is_file
 from ticketing.operate.config.directory.find import node_files
 from ticketing.operate.config.load import LoadedNode, load_node
 from ticketing.operate.config.models import NodeFile, TokensFile
 from ticketing.operate.config.named_tokens import node_path, tokens_path
 from ticketing.operate.config.topology import checked_hosts
-from ticketing.paths import exists, is_dir, is_file
 
 _MODELS: dict[str, type] = {
     "node": NodeFile,

@@ -10,10 +10,10 @@ from typing import Any
 lazy import tomlkit
 lazy from tomlkit.items import AoT
 
-from ticketing.durable import write_atomically
-from ticketing.inputs.files import read_bytes, reason, with_plain_newlines
-from ticketing.inputs.problems import config_error
-from ticketing.inputs.reader import read_toml
+from ticketing.common.durable import write_atomically
+from ticketing.common.inputs.files import read_bytes, reason, with_plain_newlines
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.inputs.reader import read_toml
 from ticketing.operate.config.ownership import permissions_for
 
 

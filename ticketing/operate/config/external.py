@@ -8,9 +8,9 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ticketing.advice import Prose, cmd
-from ticketing.inputs.addresses import parse_address
-from ticketing.inputs.problems import config_error
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.inputs.addresses import parse_address
+from ticketing.common.inputs.problems import config_error
 from ticketing.server.node.settings import NodeSpec
 
 PAGE = "docs/operations/company-ca.md"

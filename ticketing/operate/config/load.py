@@ -6,13 +6,15 @@ from pathlib import Path
 import msgspec
 
 from ticketing import __version__
-from ticketing.advice import Prose
-from ticketing.inputs.addresses import is_loopback, parse_address, parse_destination
-from ticketing.inputs.files import parse_toml, read_bytes, read_text, reason
-from ticketing.inputs.layout import NODE_FILE
-from ticketing.inputs.problems import ConfigError, Problem
-from ticketing.inputs.reader import TomlFile, read_toml
-from ticketing.inputs.values import parse_cluster_name
+from ticketing.common.advice import Prose
+from ticketing.common.inputs.addresses import is_loopback, parse_address, parse_destination
+from ticketing.common.inputs.files import parse_toml, read_bytes, read_text, reason
+from ticketing.common.inputs.layout import NODE_FILE
+from ticketing.common.inputs.problems import ConfigError, Problem
+from ticketing.common.inputs.reader import TomlFile, read_toml
+from ticketing.common.inputs.values import parse_cluster_name
+from ticketing.common.paths import is_dir, is_file, is_missing
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.config.external import COMMENT, Pair, is_external, restore_hint
 from ticketing.operate.config.models import (
     CLIENT,
@@ -26,13 +28,11 @@ from ticketing.operate.config.models import (
 from ticketing.operate.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
 from ticketing.operate.config.revision import read_revision
 from ticketing.operate.config.topology import check_nodes, listen_addresses
-from ticketing.paths import is_dir, is_file, is_missing
 from ticketing.protocol.reports.platforms import Platform
 from ticketing.server.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.server.raft.types import MIB, RaftSettings
 from ticketing.server.shell.fingerprints import signatures
 from ticketing.server.shell.settings import HistorySettings, ServerSettings, ShellLimits, TlsFiles
-from ticketing.units import MS, SECOND
 
 PEER_SECRETS_MAX = 2
 

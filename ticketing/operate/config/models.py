@@ -8,13 +8,13 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.inputs.layout import STATE_FOLDER
+from ticketing.common.inputs.layout import STATE_FOLDER
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.releases import FINISHED, UNFINISHED
 from ticketing.server.node.settings import Generation, NodeSettings
 from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.server.raft.types import MIB
 from ticketing.server.shell.settings import ServerSettings
-from ticketing.units import MS, SECOND
 
 RECOVER_WITH = ("all", "majority")
 RECOVER_WITH_DEFAULT = "all"

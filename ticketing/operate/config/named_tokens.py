@@ -7,13 +7,13 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import TOKENS_SUFFIX
-from ticketing.inputs.problems import ConfigError
-from ticketing.inputs.reader import TomlFile, read_toml
-from ticketing.inputs.values import parse_token
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import TOKENS_SUFFIX
+from ticketing.common.inputs.problems import ConfigError
+from ticketing.common.inputs.reader import TomlFile, read_toml
+from ticketing.common.inputs.values import parse_token
+from ticketing.common.paths import exists, lexists
 from ticketing.operate.config.models import CLIENT, READ_ONLY, SECRET_CHARS_MIN, NamedToken, TokensFile
-from ticketing.paths import exists, lexists
 from ticketing.protocol.fields import key_problem
 from ticketing.protocol.rights import Rights
 

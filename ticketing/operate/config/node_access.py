@@ -1,6 +1,6 @@
 """Reach a cluster with a node's own configuration. A node's host has no `client.toml` or `admin.toml`."""
 
-from ticketing.inputs.client_file import Access, AdminSettings
+from ticketing.common.inputs.client_file import Access, AdminSettings
 from ticketing.operate.config.load import LoadedNode
 
 

@@ -5,19 +5,19 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path, PurePosixPath
 
-from ticketing.inputs.addresses import PORT_MAX, Address, is_loopback, parse_address
-from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.client_models import AdminNodeEntry
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, REPLACEMENTS_FOLDER
-from ticketing.inputs.problems import config_error
-from ticketing.inputs.reader import read_toml
+from ticketing.common.inputs.addresses import PORT_MAX, Address, is_loopback, parse_address
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.client_models import AdminNodeEntry
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, REPLACEMENTS_FOLDER
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.inputs.reader import read_toml
+from ticketing.common.paths import is_file
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.topology import node_addresses, parse_host, wildcard_listeners
-from ticketing.paths import is_file
 from ticketing.protocol.reports.platforms import directory_hint
 from ticketing.server.node.settings import NodeList, NodeSpec
 

@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from ticketing.advice import Prose, cmd
-from ticketing.inputs.files import with_plain_newlines
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.inputs.files import with_plain_newlines
+from ticketing.common.inputs.problems import ConfigError, config_error
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited
 from ticketing.operate.config.load import LoadedNode, load_node, values_by_key

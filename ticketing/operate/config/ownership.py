@@ -6,9 +6,9 @@ import pwd
 import stat
 from pathlib import Path
 
-from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE, TOKEN_CHANGES_FILE, TOKENS_FILE
-from ticketing.inputs.problems import config_error
-from ticketing.paths import exists
+from ticketing.common.inputs.layout import ADMIN_FILE, NODE_FILE, TOKEN_CHANGES_FILE, TOKENS_FILE
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import exists
 
 _CREATED_LIKE = {TOKENS_FILE: NODE_FILE, TOKEN_CHANGES_FILE: ADMIN_FILE}
 """Files that appear later, and the file beside each whose readers must be able to read both."""

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.advice import Command, cmd
-from ticketing.inputs.files import read_bytes, read_text, reason
-from ticketing.inputs.layout import (
+from ticketing.common.advice import Command, cmd
+from ticketing.common.inputs.files import read_bytes, read_text, reason
+from ticketing.common.inputs.layout import (
     CA_FOLDER,
     FORMER_FOLDER,
     NODE_FILE,
@@ -23,7 +23,8 @@ from ticketing.inputs.layout import (
     TLS_FOLDER,
     TOKENS_FILE,
 )
-from ticketing.inputs.problems import config_error
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import exists, is_dir, is_file, is_symlink
 from ticketing.operate.config.credentials.secret_files import KINDS, secrets_of, set_secrets
 from ticketing.operate.config.directory import gitignore
 from ticketing.operate.config.directory.cluster import ClusterDirectory
@@ -36,7 +37,6 @@ from ticketing.operate.config.node_list import is_adoptable, local_list, node_ed
 from ticketing.operate.config.ownership import give_all_to_owner, give_folder_to_owner
 from ticketing.operate.config.revision import read_revision, with_revision
 from ticketing.operate.config.topology import certificate_hosts
-from ticketing.paths import exists, is_dir, is_file, is_symlink
 from ticketing.server.node.settings import NodeList, OperatorCommand
 from ticketing.server.node.state_files import REPLACE
 lazy from ticketing.operate.config.credentials.certificate_files import (

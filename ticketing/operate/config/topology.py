@@ -2,7 +2,7 @@
 
 import re
 
-from ticketing.inputs.addresses import (
+from ticketing.common.inputs.addresses import (
     ADMIN_OFFSET,
     CLIENT_PORT,
     PEER_OFFSET,
@@ -16,8 +16,8 @@ from ticketing.inputs.addresses import (
     parse_address,
     parse_destination,
 )
-from ticketing.inputs.reader import TomlFile
-from ticketing.inputs.values import trim
+from ticketing.common.inputs.reader import TomlFile
+from ticketing.common.inputs.values import trim
 from ticketing.operate.config.models import ClusterTable, NodeEntry, NodeFile
 from ticketing.server.node.settings import NodeSpec
 

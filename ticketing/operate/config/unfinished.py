@@ -2,14 +2,14 @@
 
 from pathlib import Path
 
-from ticketing.inputs.client_file import read_admin_file
-from ticketing.inputs.layout import ADMIN_FILE, NODE_FILE
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.client_file import read_admin_file
+from ticketing.common.inputs.layout import ADMIN_FILE, NODE_FILE
+from ticketing.common.inputs.problems import ConfigError
+from ticketing.common.paths import is_file
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.find import is_running
 from ticketing.operate.config.load import load_node
 from ticketing.operate.config.replacement import being_replaced, unfinished_replacements
-from ticketing.paths import is_file
 from ticketing.protocol.reports.platforms import Platform, UnfinishedChange
 from ticketing.server.node.settings import NodeSpec
 

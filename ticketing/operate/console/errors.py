@@ -9,7 +9,7 @@ from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.advice import (
+from ticketing.common.advice import (
     ERROR,
     HINT,
     NO_SELECTION,
@@ -21,8 +21,8 @@ from ticketing.advice import (
     render,
     screen_of,
 )
-from ticketing.inputs.problems import ConfigError, without_secrets
-from ticketing.inputs.syslog import is_journal, with_priority
+from ticketing.common.inputs.problems import ConfigError, without_secrets
+from ticketing.common.inputs.syslog import is_journal, with_priority
 from ticketing.operate.api_client.errors import AdminError
 lazy from ticketing.operate.console.page.screen import Screen
 

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Sequence
 
-from ticketing.advice import Duration, Phrase, Prose
+from ticketing.common.advice import Duration, Phrase, Prose
 from ticketing.operate.console.text import UNKNOWN, Glyphs
 
 

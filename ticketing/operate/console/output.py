@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 lazy import json
 
-from ticketing.advice import render
+from ticketing.common.advice import render
 from ticketing.operate.console.errors import CommandFailed
 from ticketing.protocol.fields import escaped
 

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from ticketing.advice import WARNING, Prose, render
+from ticketing.common.advice import WARNING, Prose, render
 from ticketing.operate.console.errors import CommandFailed, ExitCode, audience, say
 from ticketing.operate.console.output import is_terminal, write_json, write_line
 lazy from ticketing.operate.console.page.blocks import Page

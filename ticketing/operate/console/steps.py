@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 
-from ticketing.advice import Prose
+from ticketing.common.advice import Prose
 from ticketing.operate.console import errors
 from ticketing.operate.console.terminal import can_draw
 from ticketing.operate.console.text import Tone

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import overload
 
-from ticketing.advice import Phrase, Prose, capitalized
+from ticketing.common.advice import Phrase, Prose, capitalized
 
 
 @overload

@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.inputs.cluster_above import cluster_above_hint
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.common.inputs.cluster_above import cluster_above_hint
+from ticketing.common.inputs.problems import ConfigError, config_error
 from ticketing.operate.config.check import promoted_tokens
 from ticketing.operate.config.directory import cluster as directory
 from ticketing.operate.config.directory.find import node_files

@@ -5,13 +5,13 @@ import os
 import re
 from pathlib import Path
 
-from ticketing.inputs.addresses import is_loopback, is_name, parse_address
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.problems import config_error
+from ticketing.common.inputs.addresses import is_loopback, is_name, parse_address
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import is_file
 from ticketing.operate.config.load import LoadedNode, files_by_key
 from ticketing.operate.deploy.cluster import DeployedCluster
 from ticketing.operate.deploy.files import Files, render
-from ticketing.paths import is_file
 
 PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
 

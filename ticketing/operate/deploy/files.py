@@ -4,10 +4,10 @@ import re
 from importlib import resources
 from pathlib import Path
 
-from ticketing.inputs.problems import config_error
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import exists
 from ticketing.operate.config.directory import gitignore
 from ticketing.operate.config.edit import replace_file
-from ticketing.paths import exists
 
 Files = dict[str, str]
 """File contents by file name."""

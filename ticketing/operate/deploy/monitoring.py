@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Callable
 
-from ticketing.inputs.problems import config_error
+from ticketing.common.inputs.problems import config_error
 from ticketing.operate.deploy.cluster import DeployedCluster
 from ticketing.operate.deploy.files import Files, render
 

@@ -3,9 +3,9 @@
 import re
 from pathlib import Path
 
-from ticketing.advice import cmd
-from ticketing.inputs.files import read_text
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.common.advice import cmd
+from ticketing.common.inputs.files import read_text
+from ticketing.common.inputs.problems import ConfigError, config_error
 from ticketing.operate.deploy.cluster import DeployedCluster
 from ticketing.operate.deploy.files import Files, render
 

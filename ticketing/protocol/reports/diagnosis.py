@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ticketing.advice import Duration, NextStep, Phrase, Prose, capitalized, cmd, screen_of
+from ticketing.common.advice import Duration, NextStep, Phrase, Prose, capitalized, cmd, screen_of
 from ticketing.protocol.reports.models import MajorityStatus, MembershipStatus, NodeStatus
 from ticketing.protocol.reports.platforms import Platform, Site
 from ticketing.protocol.reports.remedies import (

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import NamedTuple
 
-from ticketing.advice import Prose
-from ticketing.inputs.addresses import is_loopback
+from ticketing.common.advice import Prose
+from ticketing.common.inputs.addresses import is_loopback
 from ticketing.protocol.fields import split_address
 
 KUBERNETES_PAGE = "docs/operations/kubernetes.md"

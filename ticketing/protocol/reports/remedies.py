@@ -6,10 +6,10 @@ A remedy is a `Phrase`, so it can be a hint by itself or part of a sentence. Its
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from ticketing.advice import Command, NextStep, Phrase, Prose, Step, cmd, joined
-from ticketing.advice.phrase import Part
-from ticketing.advice.programs import kubectl
-from ticketing.inputs.addresses import is_loopback
+from ticketing.common.advice import Command, NextStep, Phrase, Prose, Step, cmd, joined
+from ticketing.common.advice.phrase import Part
+from ticketing.common.advice.programs import kubectl
+from ticketing.common.inputs.addresses import is_loopback
 from ticketing.protocol.reports.platforms import (
     KUBERNETES_PAGE,
     Platform,

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from ticketing.native import mypyc_attr
+from ticketing.common.native import mypyc_attr
 from ticketing.server.locks.codec import UnknownEntry
 from ticketing.server.node.events import EventLog
 from ticketing.server.node.leader.state import ServingLeader

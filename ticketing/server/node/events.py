@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, NamedTuple
 
-from ticketing.units import MS
+from ticketing.common.units import MS
 
 KINDS = ("leader", "gate", "member", "overload", "session", "lock", "audit")
 EVENTS_MAX = 2_048

@@ -6,7 +6,8 @@ and are replicated, committed entries are applied, and each session gets one wri
 Invariant: no response precedes the apply of its entry, and no apply precedes the commit.
 """
 
-from ticketing.native import mypyc_attr
+from ticketing.common.native import mypyc_attr
+from ticketing.common.units import MS
 from ticketing.server.node.apply import Applier
 from ticketing.server.node.clients import Clients
 from ticketing.server.node.clock.gate import read_together
@@ -18,7 +19,6 @@ from ticketing.server.node.snapshots.manager import SnapshotManager
 from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.raft import messages as raft_messages
 from ticketing.server.raft.output import Output
-from ticketing.units import MS
 
 _RAFT = PeerKind.RAFT  # A module global is faster to look up than an enum member.
 

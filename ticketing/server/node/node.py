@@ -4,7 +4,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from ticketing.native import mypyc_attr
+from ticketing.common.native import mypyc_attr
+from ticketing.common.units import MS
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction, LoopStatus, NodeStatus
 from ticketing.server.locks.table.table import LockTable
@@ -64,7 +65,6 @@ from ticketing.server.node.state.replicated import DomainInfo, ReplicatedState, 
 from ticketing.server.node.state_files import Epoch
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.types import BLANK, Base, Member
-from ticketing.units import MS
 
 HOUSEKEEPING_NS = 50 * MS
 NEXT_SLICE_NS = 2 * MS

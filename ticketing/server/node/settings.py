@@ -7,13 +7,13 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.models import SESSIONS_DEFAULT
 from ticketing.protocol.rights import Rights
 from ticketing.server.locks.manager.admission.capacity import ManagerLimits
 from ticketing.server.node.state_files import LeaseBound, StoredCover
 from ticketing.server.raft.types import MIB, RaftSettings
-from ticketing.units import MS, SECOND
 
 NODES = "nodes.json"
 """The file in `state/` that holds the newest `NodeList`."""

@@ -7,7 +7,7 @@ The shell calls `Node` directly. All calls between two flushes form one *iterati
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
-from ticketing.native import mypyc_attr
+from ticketing.common.native import mypyc_attr
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.state_files import LeaseBound
 
@@ -40,7 +40,7 @@ class Shell(Protocol):
     """Clocks, randomness, connections, disk and process control."""
 
     def elapsed_ns(self) -> int:
-        """Read the elapsed clock, which never goes back. See `ticketing.clock`."""
+        """Read the elapsed clock, which never goes back. See `ticketing.common.clock`."""
 
     def wall_ns(self) -> int:
         """Read the wall clock, in Unix nanoseconds."""

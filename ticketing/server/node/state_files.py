@@ -5,7 +5,7 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.units import MS, RATE_PER_MILLE, SECOND
+from ticketing.common.units import MS, RATE_PER_MILLE, SECOND
 
 PERMIT = "permit.json"
 RECORD = "record.json"

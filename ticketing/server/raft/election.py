@@ -2,6 +2,7 @@
 
 from enum import Enum
 
+from ticketing.common.units import MS
 from ticketing.server.raft.leader import LeaderState
 from ticketing.server.raft.messages import (
     PreVoteAnswer,
@@ -12,7 +13,6 @@ from ticketing.server.raft.messages import (
 from ticketing.server.raft.quorum import Vote, outcome
 from ticketing.server.raft.replica import Replica
 from ticketing.server.raft.types import Member
-from ticketing.units import MS
 
 
 class Role(Enum):

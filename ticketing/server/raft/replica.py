@@ -3,6 +3,7 @@
 import random
 from typing import Any
 
+from ticketing.common.units import RATE_PER_MILLE
 from ticketing.server.raft.configurations import Configurations
 from ticketing.server.raft.log import Log
 from ticketing.server.raft.membership import check_configuration
@@ -16,7 +17,6 @@ from ticketing.server.raft.messages import (
     decode_change,
 )
 from ticketing.server.raft.types import Base, Entry, EntryKind, Member, RaftSettings, SavedEntry, SavedLog
-from ticketing.units import RATE_PER_MILLE
 
 _CONFIGURATION = EntryKind.CONFIGURATION
 

@@ -11,12 +11,12 @@ no uncommitted entry is delayed for more than `fallback_ns`, and no round is del
 from collections import deque
 from operator import attrgetter
 
+from ticketing.common.units import MS
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply
 from ticketing.server.raft.progress import Flow, Progress, ProgressView
 from ticketing.server.raft.quorum import EVERYTHING, reached, reached_by_both
 from ticketing.server.raft.replica import Replica
 from ticketing.server.raft.types import Base, Member
-from ticketing.units import MS
 
 MARK_EVERY_NS = 25 * MS
 MARKS_MAX = 64

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ticketing.units import MS
+from ticketing.common.units import MS
 
 MIB = 1 << 20
 

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from ticketing import macos
-from ticketing.paths import exists
+from ticketing.common import macos
+from ticketing.common.paths import exists
 
 
 def boot_identity(proc: Path = Path("/proc")) -> str:

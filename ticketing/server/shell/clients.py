@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from ticketing.certificates import reason_of
+from ticketing.common.certificates import reason_of
 from ticketing.server.node.session import ClientSession
 from ticketing.server.shell.log import Log
 from ticketing.server.shell.net.admission import AdmissionPool, PendingConnection

@@ -20,8 +20,8 @@ import re
 import socket
 from pathlib import Path
 
-from ticketing import macos
-from ticketing.paths import exists
+from ticketing.common import macos
+from ticketing.common.paths import exists
 
 HOST_ID = "TICKETING_HOST_ID"
 

@@ -16,7 +16,7 @@ from typing import TextIO
 
 import msgspec
 
-from ticketing.inputs.syslog import is_journal, with_priority
+from ticketing.common.inputs.syslog import is_journal, with_priority
 from ticketing.server.shell.log_text import describe
 
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "audit": 50}

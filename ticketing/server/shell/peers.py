@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from ticketing.certificates import names_match_host, reason_of
+from ticketing.common.certificates import names_match_host, reason_of
 from ticketing.protocol.fields import split_address
 from ticketing.server.node.peers.links import PEER
 from ticketing.server.node.shell import Link

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.durable import sync_file, sync_folder
-from ticketing.paths import lexists
+from ticketing.common.durable import sync_file, sync_folder
+from ticketing.common.paths import lexists
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.snapshots import saved_state

@@ -15,9 +15,9 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.durable import write_atomically
+from ticketing.common.durable import write_atomically
+from ticketing.common.units import MS
 from ticketing.server.node.state_files import RECORD
-from ticketing.units import MS
 
 SEAL = "seal"
 _RENAME_NS = 10 * MS

@@ -9,8 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from ticketing.clock import elapsed_ns
-from ticketing.durable import write_atomically
+from ticketing.common.clock import elapsed_ns
+from ticketing.common.durable import write_atomically
+from ticketing.common.units import MS, NEVER_NS
 from ticketing.protocol.reports.diagnosis import clock_time
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.shell import Link, Shell
@@ -25,7 +26,6 @@ from ticketing.server.shell.node_api import NodeApi
 from ticketing.server.shell.peers import PeerLinks
 from ticketing.server.shell.saved_file import SavedFile
 from ticketing.server.shell.settings import ShellLimits
-from ticketing.units import MS, NEVER_NS
 
 DISK_CLOSE_S = 3.0
 """How long a stopping node waits for each of its last files. Without them, it cannot save its state."""

@@ -14,8 +14,8 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from ticketing.clock import elapsed_ns
-from ticketing.durable import sync_file, sync_folder
+from ticketing.common.clock import elapsed_ns
+from ticketing.common.durable import sync_file, sync_folder
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
 from ticketing.server.node.state_files import (

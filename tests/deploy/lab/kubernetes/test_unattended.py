@@ -30,7 +30,7 @@ with chart.changing(chart.Release.from_environment(), pathlib.Path("/admin/ticke
 METRICS = """
 from ticketing.operate.api_client.client import run_blocking
 from ticketing.operate.lookup.settings import admin_access
-from ticketing.inputs.client_file import ConnectionFlags
+from ticketing.common.inputs.client_file import ConnectionFlags
 access = admin_access(ConnectionFlags(config="."))
 print(run_blocking(access, lambda client: client.text(access.nodes[2][1], "/metrics")))
 """

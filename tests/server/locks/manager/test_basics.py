@@ -3,9 +3,9 @@
 import pytest
 
 from tests.server.locks.manager.harness import FIRST_TOKEN, MS, OWNER, Harness, clients
+from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
 from ticketing.server.locks.commands import ChangeOwner
-from ticketing.units import NEVER_NS
 
 
 def test_a_free_key_is_granted_when_its_entry_is_applied_and_not_before() -> None:

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from tests.server.locks.manager.harness import BUDGET, NAMES, OWNER, Client, Harness
 from tests.server.locks.manager.model import Acquire, Model, Received
+from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
 from ticketing.server.locks.manager.records import GRANTING
-from ticketing.units import NEVER_NS
 
 WIDE = (b"k", b"l", b"m"), 6
 NARROW = (b"k",), 2

@@ -4,10 +4,10 @@ from typing import Any, NamedTuple
 
 from hypothesis import strategies as st
 
+from ticketing.common.units import SECOND
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import LockTable
-from ticketing.units import SECOND
 
 FIRST_TOKEN = 1 << 50
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c", "좌석".encode(), b"z" * 128]

@@ -3,10 +3,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.server.locks.table.model import AIMED_MOVES, FIRST_TOKEN, Move, TableModel, filled
+from ticketing.common.units import SECOND
 from ticketing.server.locks.commands import ChangeOwner, Extend
 from ticketing.server.locks.table.listing import KeyPage
 from ticketing.server.locks.table.table import LockTable
-from ticketing.units import SECOND
 
 
 def keys_of(page: KeyPage) -> list[bytes]:

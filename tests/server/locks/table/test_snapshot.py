@@ -17,12 +17,12 @@ from tests.server.locks.table.model import (
     in_token_order,
 )
 from tests.server.locks.table.snapshots import RECEIPT_NS, load, read_all
+from ticketing.common.units import SECOND
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend
 from ticketing.server.locks.table.checksum import TableChecksum
 from ticketing.server.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.server.locks.table.snapshot_header import SnapshotHeader
 from ticketing.server.locks.table.table import LockTable
-from ticketing.units import SECOND
 
 
 class Reading:

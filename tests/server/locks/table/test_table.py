@@ -16,11 +16,11 @@ from tests.server.locks.table.model import (
     in_token_order,
     plain,
 )
+from ticketing.common.units import SECOND
 from ticketing.server.locks.codec import decode_commands, encode_commands
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 from ticketing.server.locks.table.record import DETACHED
 from ticketing.server.locks.table.table import ADMIN_IDS_MAX, NAMES_SHARED_MAX, NO_EFFECT, LockTable
-from ticketing.units import SECOND
 
 A, B = 1 << 63, (1 << 63) | 1
 

@@ -7,6 +7,7 @@ Links deliver in order, and a cut loses the frames in flight.
 from collections import deque
 from random import Random
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.messages import BootstrapMessage, decode_bootstrap, encode_bootstrap
 from ticketing.server.node.bootstrap.participant import Bootstrap
@@ -15,7 +16,6 @@ from ticketing.server.node.peers.handshake import LinkIdentity, LinkPeer
 from ticketing.server.node.peers.rollback_detection import ReportedState
 from ticketing.server.node.settings import NodeSettings, NodeSpec
 from ticketing.server.node.state.initial import InitialState
-from ticketing.units import MS, SECOND
 
 START_WALL_MS = 1_800_000_000_000
 """January 2027."""

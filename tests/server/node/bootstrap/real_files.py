@@ -6,7 +6,7 @@ import os
 from functools import partial
 
 from tests.server.node import fake_shell
-from ticketing.durable import write_atomically
+from ticketing.common.durable import write_atomically
 from ticketing.server.node.state_files import PERMIT
 from ticketing.server.shell import state_dir
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from tests.server.node.fake_shell import OWNER, VirtualCluster
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
-from ticketing.units import MS, SECOND
 
 every_size = pytest.mark.parametrize("size", [1, 3, 5])
 

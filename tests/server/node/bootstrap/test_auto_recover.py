@@ -5,13 +5,13 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, end_all, form, kill, rejoin, stop
 from tests.server.node.fake_shell import OWNER, VirtualCluster
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.reports.diagnosis import ClusterState, diagnose
 from ticketing.server.node.bootstrap.journal import LINEAGE_MAX
 from ticketing.server.node.clock.gate import SOURCE_PENDING
 from ticketing.server.node.state.initial import clock_token
 from ticketing.server.node.state_files import Epoch, LeaseBound, bounds_agree
-from ticketing.units import MS, SECOND
 
 
 def recovering(size=3):

@@ -4,6 +4,7 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, configure, grant_many, started
 from tests.server.node.fake_shell import OWNER, VirtualCluster
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT
 from ticketing.server.node import incarnation as features
@@ -14,7 +15,6 @@ from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.state.members import MemberRecord
 from ticketing.server.node.state_files import Cover, StoredCover
 from ticketing.server.raft.types import Configuration
-from ticketing.units import MS, SECOND
 
 
 def process(name, node_id, directory):

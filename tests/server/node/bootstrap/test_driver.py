@@ -8,12 +8,12 @@ from tests.server.node.bootstrap.model import START_WALL_MS
 from tests.server.node.bootstrap.steps import started
 from tests.server.node.fake_shell import VirtualCluster
 from tests.server.node.steps import moved
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.messages import Formed
 from ticketing.server.node.bootstrap.participant import Bootstrap
 from ticketing.server.node.bootstrap.records import TOKENS_RESERVED
 from ticketing.server.node.bootstrap.state import LEADERLESS_NS, Cause
-from ticketing.units import MS, SECOND
 
 
 @pytest.fixture

@@ -4,11 +4,11 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, end_all, every_size, form, grant_many, kill, stop
 from tests.server.node.fake_shell import OWNER, VirtualCluster, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.bootstrap.disk_faults import REPORT_EVERY_NS, REPORT_VALID_NS
 from ticketing.server.node.bootstrap.journal import REWRITE_NS
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def fail(*machines, fails=True):

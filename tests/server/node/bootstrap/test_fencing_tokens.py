@@ -4,8 +4,8 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, end_all, every_size, form, grant_many, kill, stop
 from tests.server.node.fake_shell import formed
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.state.initial import clock_token
-from ticketing.units import MS, SECOND
 
 DAY_NS = 86_400 * SECOND
 

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from tests.server.node.bootstrap.lone_node import ID, OTHER_ID, SETTINGS, STATE
 from tests.server.node.bootstrap.model import START_WALL_MS
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.bootstrap.journal import TRANSFER_NS, LeaseJournal
 from ticketing.server.node.state_files import Cover, Epoch, LeaseBound, StoredCover
-from ticketing.units import MS, SECOND
 
 PREDECESSOR, OWN, PEER = 16, 48, 80
 BOUND = LeaseBound(Epoch(ID, (1, 2), 2, (PREDECESSOR, PEER)), 1, 100 * SECOND, lineage=(PREDECESSOR,))

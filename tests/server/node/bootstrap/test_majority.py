@@ -5,6 +5,7 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, configure, end_all, grant_many, kill, started, stop
 from tests.server.node.fake_shell import OWNER
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.operate.api_client.power_cut import majority_outlook
@@ -18,7 +19,6 @@ from ticketing.server.node.bootstrap.state import BootstrapState
 from ticketing.server.node.membership.rejoin import START_OVER
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.state_files import Cover
-from ticketing.units import MS, SECOND
 
 
 def power_cut(cluster, back):

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.server.node.bootstrap.lone_node import COVER, STATE, LoneNode, offer_of, peer
+from ticketing.common.units import SECOND
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.majority import OFFER_VALID_NS, SILENCE_MIN_NS, Offers, plan_recovery
-from ticketing.units import SECOND
 
 NOW_NS = 60 * SECOND
 FIRST, OWN = (features.in_directory(0, directory) for directory in (1, 2))

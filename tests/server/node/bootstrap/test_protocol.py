@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from tests.server.node.bootstrap.model import START_WALL_MS, BootstrapCluster
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.bootstrap.messages import (
     Decline,
     Formed,
@@ -25,7 +26,6 @@ from ticketing.server.node.state.initial import (
     InitialState,
     clock_token,
 )
-from ticketing.units import MS, SECOND
 
 
 def started(count: int = 3, *, permit: str = "permit", age_s: int = 60) -> BootstrapCluster:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.server.node.bootstrap.model import BootstrapCluster
 from tests.support.sampling import sample
-from ticketing.units import SECOND
+from ticketing.common.units import SECOND
 
 Event = Callable[[BootstrapCluster, Random], object]
 SEEDS = sample(range(50), range(10))

@@ -5,12 +5,12 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, end_all, every_size, form, kill, rejoin, stop, waits_s
 from tests.server.node.fake_shell import formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.bootstrap.journal import PERIOD_NS, QUARANTINE_NS, REWRITE_NS
 from ticketing.server.node.bootstrap.recovery import REPORT_EVERY_NS, Report, required_wait_ns
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.state_files import Epoch, LeaseBound
-from ticketing.units import MS, SECOND
 
 
 @every_size

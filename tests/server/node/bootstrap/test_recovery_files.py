@@ -9,8 +9,8 @@ from tests.server.node.bootstrap.real_files import use_real_files
 from tests.server.node.bootstrap.steps import acquire, end_all, kill, stop, waits_s
 from tests.server.node.fake_shell import VirtualCluster
 from tests.server.node.steps import voter
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
-from ticketing.units import MS, SECOND
 
 LEASE_S = 60
 WRITES = 18

@@ -18,10 +18,10 @@ from tests.server.node.bootstrap.steps import acquire, form, kill, stop
 from tests.support.file_times import wait_for_a_new_file_time
 from tests.support.sampling import sample
 from ticketing.client.net.domain import AHEAD_MAX_S
-from ticketing.durable import write_atomically
+from ticketing.common.durable import write_atomically
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.state.initial import TOKENS_PER_S, clock_token
 from ticketing.server.node.state_files import FLOOR, LEASES, RECORD
-from ticketing.units import MS, SECOND
 
 STEPS = 25
 DAY_NS = 86_400 * SECOND

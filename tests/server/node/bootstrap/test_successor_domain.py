@@ -6,11 +6,11 @@ import pytest
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster, formed
 from tests.server.node.steps import voter
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.bootstrap.messages import Formed, decode_bootstrap
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.raft import messages
-from ticketing.units import MS, SECOND
 
 
 def successor_domain() -> tuple[VirtualCluster, str]:

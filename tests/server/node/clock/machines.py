@@ -1,8 +1,8 @@
 """Simulated machines whose wall and elapsed clocks deviate from true time by known amounts."""
 
+from ticketing.common.units import MS
 from ticketing.server.node.clock.gate import ClockGate
 from ticketing.server.raft.types import Member
-from ticketing.units import MS
 
 S = 1000 * MS
 

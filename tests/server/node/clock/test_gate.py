@@ -8,12 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.server.node.clock.machines import Machine, S, exchange
+from ticketing.common.units import MS
 from ticketing.server.node.clock import messages as clock_messages
 from ticketing.server.node.clock.gate import PEERS_MAX, ClockGate, ClocksApartError, read_together
 from ticketing.server.node.clock.messages import ClockProbe, ClockReply
 from ticketing.server.node.clock.samples import READING_ERROR_NS, RHO_PPB, PeerClock
 from ticketing.server.raft.types import Member
-from ticketing.units import MS
 
 # The peer's disciplined wall clock and our free-running elapsed clock drift apart by at most 1 ms per second.
 elapsed_rates = st.integers(-900_000, 900_000)

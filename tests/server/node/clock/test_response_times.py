@@ -2,8 +2,8 @@
 
 import pytest
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.clock.response_times import ResponseTimes
-from ticketing.units import MS, SECOND
 
 
 def usual_ms(delays_ms, silent_s=0):

@@ -3,10 +3,10 @@
 import pytest
 
 from tests.server.node.fake_shell import OWNER, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.clock.gate import RECHECK_NS
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def serving(size=3):

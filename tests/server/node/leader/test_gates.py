@@ -4,12 +4,12 @@ import pytest
 
 from tests.server.node.bootstrap.steps import acquire, started
 from tests.server.node.fake_shell import OWNER, formed
-from ticketing.native import is_compiled
+from ticketing.common.native import is_compiled
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.leader import transitions
 from ticketing.server.node.leader.summaries import QueueSummary, ReceivedSummary
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def try_acquire(cluster, client):

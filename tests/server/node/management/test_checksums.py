@@ -3,10 +3,10 @@
 import pytest
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.state.checksums import REACH_NS, REQUESTS_MAX, StateChecksum
-from ticketing.units import MS, SECOND
 
 Results = dict[str, StateChecksum | None]
 

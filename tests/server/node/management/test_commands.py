@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.settings import OperatorCommand
-from ticketing.units import MS, SECOND
 
 
 def audits(machine: Machine, event: str) -> list[dict[str, object]]:

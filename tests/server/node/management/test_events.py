@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster
+from ticketing.common.units import SECOND
 from ticketing.operate.api_client.event_text import describe
 from ticketing.protocol import frames
 from ticketing.protocol.reports.models import StreamEvent, parse
 from ticketing.server.node.events import EVENTS_MAX, EventLog
 from ticketing.server.node.settings import NodeLimits
-from ticketing.units import SECOND
 
 
 def log() -> EventLog:

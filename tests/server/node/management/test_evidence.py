@@ -5,11 +5,11 @@ from itertools import count
 import pytest
 
 from tests.server.node.fake_shell import OWNER, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.reports.models import StuckKey, WrongTokens
 from ticketing.server.node.clients.evidence import FORGET_NS, SOURCES_MAX
-from ticketing.units import MS, SECOND
 
 SAMPLE = frames.encode_w(0, 0, 0, [b"-"], 0, 1, 1)
 owners = count(OWNER + 1)

@@ -9,6 +9,7 @@ import pytest
 from tests.server.node.fake_shell import OWNER, VirtualCluster
 from tests.server.node.management.scans import finish
 from tests.support.history_entries import entries_of
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.history import merged_history
 from ticketing.protocol import frames
@@ -19,7 +20,6 @@ from ticketing.server.locks.table.record import Ended, GroupRecord, LockRecord
 from ticketing.server.node.management import activity, recorder
 from ticketing.server.node.management.activity import KeyTotals
 from ticketing.server.node.management.history import Search, Stored
-from ticketing.units import MS, SECOND
 
 OWNERS = itertools.count(OWNER)
 

@@ -7,10 +7,10 @@ import pytest
 from tests.server.node.fake_shell import formed
 from tests.server.node.management.scans import finish
 from tests.support.calls import recorded_calls
+from ticketing.common.units import SECOND
 from ticketing.server.locks.commands import ChangeOwner, Grant
 from ticketing.server.node.management import later_pages
 from ticketing.server.node.management.lock_search import Selection
-from ticketing.units import SECOND
 
 
 def filled(count):

@@ -7,11 +7,11 @@ import pytest
 
 from tests.server.node.fake_shell import OWNER, START_WALL_NS, Machine, VirtualCluster, formed
 from tests.server.node.management.scans import finish
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.management.lock_search import Selection
 from ticketing.server.node.management.status import as_json
-from ticketing.units import MS, SECOND
 
 
 def hold(cluster: VirtualCluster, keys: list[bytes], lease: int = 60) -> None:

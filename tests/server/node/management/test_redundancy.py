@@ -5,11 +5,11 @@ import pytest
 from tests.server.node.fake_shell import OWNER, VirtualCluster, formed
 from tests.server.node.steps import SMALL_LOG, hold
 from tests.support.sampling import sample
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.reports.models import Cause, RedundancyLimit
 from ticketing.server.node.membership.voter_faults import LASTING_NS
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def settled(size, **options):

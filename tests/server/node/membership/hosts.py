@@ -3,9 +3,9 @@
 import msgspec
 
 from tests.server.node.fake_shell import Machine, VirtualCluster
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.settings import NodeList, NodeSpec, OperatorCommand, cluster_digest
-from ticketing.units import MS, SECOND
 
 WHO = {"who": "kim", "why": "a test"}
 

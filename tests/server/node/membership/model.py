@@ -5,6 +5,7 @@ one, and a live learner catches up after a fixed delay.
 """
 
 from tests.server.node.clock.machines import S
+from ticketing.common.units import MS
 from ticketing.server.node.membership.actions import Action, Done, ProposeChange, SendAccepted, Transfer
 from ticketing.server.node.membership.liveness import ClusterView, MemberView
 from ticketing.server.node.membership.messages import JoinAccepted, JoinRequest, JoinResponse
@@ -14,7 +15,6 @@ from ticketing.server.node.settings import NodeList, NodeSpec
 from ticketing.server.node.state.members import MemberRecord, Members
 from ticketing.server.raft.membership import leaving_joint, problem
 from ticketing.server.raft.types import Configuration, ConfigurationChange, Member
-from ticketing.units import MS
 
 TICK = 50 * MS
 TIMEOUT = 800 * MS

@@ -7,10 +7,10 @@ import pytest
 
 from tests.server.node.fake_shell import FakeLink, Machine, VirtualCluster, formed
 from tests.server.node.steps import SMALL_LOG, hold, moved, voter
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.membership.address_book import CLAIM_NS, DIAL_ME_NS
 from ticketing.server.node.membership.replacement import Replacement
 from ticketing.server.node.snapshots import stream as snapshots
-from ticketing.units import MS, SECOND
 
 Dialled = Callable[[], int]
 

@@ -16,11 +16,11 @@ from tests.server.node.membership.hosts import (
     spec_at,
     votes,
 )
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.membership.voter_faults import LASTING_NS
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.settings import NodeList
-from ticketing.units import MS, SECOND
 
 HOSTS = {"move": "abcn", "move among five": "abcden", "grow": "abcde", "shrink": "abcde"}
 """Node a leads. A move takes b to the host n, and a resize adds or removes d and e."""

@@ -8,9 +8,9 @@ from itertools import product
 import pytest
 
 from tests.server.node.fake_shell import formed
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.membership.fitness import Fitness, choose_handover
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 DAY_S = 86_400
 

@@ -5,8 +5,8 @@ import pytest
 from tests.server.node.fake_shell import formed
 from tests.server.node.membership.model import ModelCluster
 from tests.server.node.tokens import FIRST, SECOND_FILES, push, start
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 @pytest.mark.parametrize(

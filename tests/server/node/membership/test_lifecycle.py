@@ -7,6 +7,7 @@ import pytest
 
 from tests.server.node.fake_shell import OWNER, Machine, VirtualCluster, formed
 from tests.server.node.steps import voter
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.membership.coordinator import REJOIN_NS
 from ticketing.server.node.membership.messages import JoinAccepted, encode
@@ -15,7 +16,6 @@ from ticketing.server.node.peers.framing import PeerKind, encode_frame
 from ticketing.server.node.settings import NodeSpec, OperatorCommand
 from ticketing.server.node.state_files import REPLACE
 from ticketing.server.raft.types import Configuration
-from ticketing.units import MS, SECOND
 
 
 def exited(machine: Machine) -> bool:

@@ -6,9 +6,9 @@ import pytest
 
 from tests.server.node.fake_shell import formed
 from tests.server.node.steps import hold
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.membership.fitness import Fitness, distant_among, majority_time_ms
 from ticketing.server.node.peers.framing import PeerKind
-from ticketing.units import MS, SECOND
 
 
 def with_delays(*delays_ms, measured_s=30):

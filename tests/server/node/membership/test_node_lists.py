@@ -17,6 +17,7 @@ from tests.server.node.membership.hosts import (
     spec_at,
     votes,
 )
+from ticketing.common.units import MS, SECOND
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
 from ticketing.protocol import frames
@@ -24,7 +25,6 @@ from ticketing.server.admin.status_json import status_json
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.settings import NODES, NodeList
-from ticketing.units import MS, SECOND
 
 
 def status_of_exit(cluster, machine):

@@ -5,6 +5,7 @@ import pytest
 
 from tests.server.node.clock.machines import S
 from tests.server.node.membership.model import ModelCluster, join_request
+from ticketing.common.units import MS
 from ticketing.server.node.membership import messages
 from ticketing.server.node.membership.messages import (
     JoinAccepted,
@@ -29,7 +30,6 @@ from ticketing.server.node.membership.rejoin import (
 )
 from ticketing.server.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.server.raft.types import Member
-from ticketing.units import MS
 
 ME = 77
 INCARNATIONS = {"node-1": 11, "node-3": 33}

@@ -4,13 +4,13 @@ import pytest
 
 from tests.server.node.clock.machines import S
 from tests.server.node.membership.model import TICK, ModelCluster, join_request
+from ticketing.common.units import MS
 from ticketing.server.node.membership.actions import Done, ProposeChange, SendAccepted, Transfer
 from ticketing.server.node.membership.commit_history import CommitHistory
 from ticketing.server.node.membership.messages import JoinAccepted, JoinResponse, JoinVerdict
 from ticketing.server.node.membership.replacement import not_leading
 from ticketing.server.node.state.members import MemberRecord
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import MS
 
 
 def waiting(response: JoinResponse | JoinAccepted) -> str:

@@ -8,6 +8,7 @@ import pytest
 from tests.server.node.bootstrap.steps import acquire, every_size, form
 from tests.server.node.fake_shell import OWNER, formed
 from tests.server.node.steps import SMALL_LOG, hold, moved, voter
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.reports.diagnosis import ClusterState, clock_time, diagnose
 from ticketing.server.node.membership.rejoin import START_OVER
@@ -15,7 +16,6 @@ from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.settings import OperatorCommand
 from ticketing.server.node.snapshots import saved_state
 from ticketing.server.node.state.initial import clock_token
-from ticketing.units import MS, SECOND
 
 WITHIN_NS = 120 * SECOND
 

@@ -4,6 +4,7 @@ import pytest
 
 from tests.server.node.clock.machines import S
 from tests.server.node.membership.model import TICK, ModelCluster, join_request
+from ticketing.common.units import MS
 from ticketing.server.node.membership.actions import Done, ProposeChange, SendAccepted
 from ticketing.server.node.membership.messages import IfHalting, StopRequest, StopResponse
 from ticketing.server.node.membership.stop_approval import (
@@ -15,7 +16,6 @@ from ticketing.server.node.membership.stop_approval import (
     TransferLeadership,
 )
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import MS
 
 TERM = 7
 

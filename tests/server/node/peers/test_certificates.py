@@ -7,13 +7,13 @@ import pytest
 
 from tests.server.node.fake_shell import FakeLink, Machine, VirtualCluster, formed
 from tests.server.node.steps import moved, voter
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.membership.address_book import MOVES_VALID_NS
 from ticketing.server.node.membership.messages import DialMe, JoinResponse, JoinVerdict, Moves, encode
 from ticketing.server.node.membership.node_lists import HAND_OVER_NS
 from ticketing.server.node.membership.replacement import Replacement
 from ticketing.server.node.peers.framing import PeerKind, encode_frame
 from ticketing.server.node.settings import NodeSpec
-from ticketing.units import MS, SECOND
 
 Certify = Callable[[Machine, tuple[str, ...]], None]
 

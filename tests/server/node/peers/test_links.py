@@ -4,11 +4,11 @@ import msgspec
 import pytest
 
 from tests.server.node.fake_shell import FakeLink, Machine, VirtualCluster, formed
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.membership.messages import JoinRequest, decode_membership
 from ticketing.server.node.peers.framing import PeerKind, encode_frame
 from ticketing.server.node.peers.links import INBOUND_MAX, UNAUTHENTICATED_MAX
 from ticketing.server.raft import messages
-from ticketing.units import MS, SECOND
 
 
 def inbound_of(machine: Machine, place: str) -> FakeLink:

@@ -10,12 +10,12 @@ from collections import deque
 from tests.server.raft.network import S, Snapshot
 from tests.server.raft.search.observed import ObservedNetwork, Reached
 from tests.support.violation import Violation
+from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import FUTILE_CAMPAIGNS, Role
 from ticketing.server.raft.membership import ChangeRefused, moving_to, with_learner, without_learner
 from ticketing.server.raft.messages import AppendEntries, WireEntry
 from ticketing.server.raft.types import BLANK, ConfigurationChange, InvalidMessageError, Member, RaftSettings
-from ticketing.units import MS
 
 ELECTION = ("PreVoteRequest", "VoteRequest")
 REPLICATION = ("AppendEntries", "Snapshot")

@@ -5,8 +5,8 @@ from itertools import combinations
 
 from tests.server.raft.network import S
 from tests.server.raft.search.observed import Reached
+from ticketing.common.units import MS
 from ticketing.server.raft.quorum import Vote, outcome
-from ticketing.units import MS
 
 COMMITS_WITHIN_NS = 10 * S
 

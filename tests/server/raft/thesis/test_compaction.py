@@ -4,13 +4,13 @@ import pytest
 
 from tests.server.raft.driver import THREE, A, B, C, D, Driver, change, commands, leader, only
 from tests.server.raft.learner_setup import LEARNING, SIZE, progress, refuse, with_blank_learner, write
+from ticketing.common.units import MS
 from ticketing.server.raft import core
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.membership import swapping
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply, PreVoteRequest
 from ticketing.server.raft.progress import Flow
 from ticketing.server.raft.types import BLANK, Base, ConfigurationChange, RaftSettings
-from ticketing.units import MS
 
 JOINT = swapping(LEARNING, C, D)
 

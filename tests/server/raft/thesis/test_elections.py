@@ -3,6 +3,7 @@
 import pytest
 
 from tests.server.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.messages import (
@@ -14,7 +15,6 @@ from ticketing.server.raft.messages import (
     VoteRequest,
 )
 from ticketing.server.raft.types import BLANK, Configuration, RaftSettings
-from ticketing.units import MS
 
 
 def test_3_3_a_later_term_makes_a_leader_a_follower() -> None:

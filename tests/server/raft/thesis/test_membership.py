@@ -3,6 +3,7 @@
 import pytest
 
 from tests.server.raft.driver import THREE, A, B, C, D, Driver, E, change, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.membership import ChangeRefused, swapping, with_learner, without_learner
 from ticketing.server.raft.messages import (
@@ -15,7 +16,6 @@ from ticketing.server.raft.messages import (
     decode_change,
 )
 from ticketing.server.raft.types import Base, Configuration, ConfigurationChange, EntryKind, Member
-from ticketing.units import MS
 
 LEARNING = with_learner(THREE, D)
 JOINT = swapping(LEARNING, C, D)

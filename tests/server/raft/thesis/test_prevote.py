@@ -3,9 +3,9 @@
 import pytest
 
 from tests.server.raft.driver import A, B, C, Driver, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.messages import PreVoteAnswer, PreVoteRequest, VoteAnswer, VoteRequest
-from ticketing.units import MS
 
 
 def test_9_6_timeout_starts_a_pre_vote_without_raising_the_term() -> None:

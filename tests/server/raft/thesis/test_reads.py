@@ -1,10 +1,10 @@
 """Raft thesis 6.2 (CheckQuorum) and 6.4 (reads), event-loop stalls, and field reports F059 and F074."""
 
 from tests.server.raft.driver import FIVE, A, B, C, D, Driver, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply, PreVoteRequest
 from ticketing.server.raft.types import Configuration
-from ticketing.units import MS
 
 # --- CheckQuorum
 

@@ -3,12 +3,12 @@
 import pytest
 
 from tests.server.raft.driver import THREE, A, B, C, D, Driver, commands, leader, only
+from ticketing.common.units import MS
 from ticketing.server.raft.log import ENTRY_OVERHEAD
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply, StaleTerm, WireEntry
 from ticketing.server.raft.progress import Flow
 from ticketing.server.raft.replica import UnsupportedEntryError
 from ticketing.server.raft.types import BLANK, Base, Configuration, EntryKind, Member, RaftSettings
-from ticketing.units import MS
 
 # --- the follower
 

@@ -3,11 +3,11 @@
 import pytest
 
 from tests.server.raft.driver import FIVE, THREE, A, B, C, D, Driver, E, commands, leader, only, refusal_of
+from ticketing.common.units import MS
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.membership import swapping, with_learner
 from ticketing.server.raft.messages import AppendEntries, PreVoteRequest, StaleTerm, TimeoutNow, VoteRequest
 from ticketing.server.raft.types import Configuration, ConfigurationChange
-from ticketing.units import MS
 
 
 def test_up_to_date_target_gets_timeout_now_at_once() -> None:

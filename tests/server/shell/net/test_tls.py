@@ -16,7 +16,7 @@ from tests.server.scripted import scripted_server
 from tests.support.calls import recorded_calls
 from tests.support.certificates import Authority, make_authority
 from tests.support.tls_files import HOST, write_tls_files
-from ticketing.certificates import TlsFilesError, names_match_host
+from ticketing.common.certificates import TlsFilesError, names_match_host
 from ticketing.server.shell.net.tls import (
     CHUNK_BYTES,
     HANDSHAKE_BYTES_MAX,

@@ -12,10 +12,11 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ticketing.advice import cmd
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import CA_FOLDER
-from ticketing.inputs.problems import config_error
+from ticketing.common.advice import cmd
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import CA_FOLDER
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import exists, is_file
 from ticketing.operate.config.credentials.certificate_files import (
     is_issued_by,
     load_certificates,
@@ -26,7 +27,6 @@ from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.issuing import Pem, make_ca
 from ticketing.operate.config.load import LoadedNode
-from ticketing.paths import exists, is_file
 from ticketing.server.shell.fingerprints import fingerprint
 
 CA_BUNDLE, _KEY, _NEXT, _NEXT_KEY = (

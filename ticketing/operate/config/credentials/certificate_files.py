@@ -10,10 +10,11 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from ticketing.advice import Prose, cmd
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import CA_FOLDER
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import CA_FOLDER
+from ticketing.common.inputs.problems import ConfigError, config_error
+from ticketing.common.paths import exists
 from ticketing.operate.config.check import check_certificate
 from ticketing.operate.config.credentials.certificate_info import CertificateInfo, expires_soon
 from ticketing.operate.config.directory.journal import Changes
@@ -21,7 +22,6 @@ from ticketing.operate.config.external import SWITCH_HINT
 from ticketing.operate.config.issuing import Pem, is_root, make_node_certificate
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.topology import certificate_hosts
-from ticketing.paths import exists
 from ticketing.protocol.reports.expiry import DAY_MS, Period
 from ticketing.protocol.reports.platforms import in_pod
 

@@ -4,9 +4,10 @@ from pathlib import Path
 
 import tomli_w
 
-from ticketing.inputs.client_file import TLS_WORDS, read_admin_file, read_client_file
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, EXPORTS_FOLDER
+from ticketing.common.inputs.client_file import TLS_WORDS, read_admin_file, read_client_file
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, EXPORTS_FOLDER
+from ticketing.common.paths import is_dir
 from ticketing.operate.config.credentials.named_files import find_named, secret_in_use, token_names
 from ticketing.operate.config.credentials.secret_files import user_file
 from ticketing.operate.config.directory.cluster import ClusterDirectory
@@ -14,7 +15,6 @@ from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.models import CLIENT, NamedToken
 from ticketing.operate.config.ownership import give_folder_to_owner
-from ticketing.paths import is_dir
 
 _CA_FILE = "ca.pem"
 

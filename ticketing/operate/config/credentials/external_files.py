@@ -7,9 +7,9 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ticketing.inputs.files import read_text
-from ticketing.inputs.layout import TLS_FOLDER
-from ticketing.inputs.problems import config_error
+from ticketing.common.inputs.files import read_text
+from ticketing.common.inputs.layout import TLS_FOLDER
+from ticketing.common.inputs.problems import config_error
 from ticketing.operate.config.credentials.certificate_files import load_certificates
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited

@@ -8,10 +8,11 @@ from typing import Any
 import msgspec
 lazy import tomlkit
 
-from ticketing.advice import cmd
-from ticketing.inputs.files import read_text
-from ticketing.inputs.problems import config_error
-from ticketing.inputs.values import parse_token
+from ticketing.common.advice import cmd
+from ticketing.common.inputs.files import read_text
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.inputs.values import parse_token
+from ticketing.common.paths import exists
 from ticketing.operate.config.credentials.secret_files import KINDS, secrets_of
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.journal import Changes
@@ -19,7 +20,6 @@ from ticketing.operate.config.directory.records import ROTATION_PREFIX
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.models import CLIENT, NamedToken
 from ticketing.operate.config.named_tokens import TOKENS_MAX, tokens_path
-from ticketing.paths import exists
 
 HEADER = """\
 # Named tokens. Change them with `ticketing token`, and keep them equal on all nodes.

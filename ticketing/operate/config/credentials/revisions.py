@@ -4,7 +4,7 @@ import secrets
 import time
 from collections.abc import Sequence
 
-from ticketing.inputs.files import read_bytes
+from ticketing.common.inputs.files import read_bytes
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.revision import read_revision, with_revision

@@ -7,16 +7,16 @@ of a peer secret rotation.
 from collections.abc import Sequence
 from pathlib import Path
 
-from ticketing.advice import cmd
-from ticketing.inputs.client_file import read_admin_file, read_client_file
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE
-from ticketing.inputs.problems import config_error
-from ticketing.inputs.reader import read_toml
-from ticketing.inputs.values import parse_token
+from ticketing.common.advice import cmd
+from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.inputs.reader import read_toml
+from ticketing.common.inputs.values import parse_token
+from ticketing.common.paths import is_file
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited
 from ticketing.operate.config.load import PEER_SECRETS_MAX, LoadedNode
-from ticketing.paths import is_file
 from ticketing.server.shell.fingerprints import fingerprint
 
 KINDS = {"client": "client_tokens", "peer": "peer_secrets", "admin": "admin_token"}

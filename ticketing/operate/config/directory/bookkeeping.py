@@ -1,6 +1,6 @@
 """The warnings that a command works despite damage in `token-changes.json` or `operations.json`."""
 
-from ticketing.advice import Prose
+from ticketing.common.advice import Prose
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 
 WITHOUT_IT = "commands go on without it, but may not notice an unfinished removal"

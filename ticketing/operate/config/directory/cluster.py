@@ -4,8 +4,8 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from ticketing.inputs.cluster_above import cluster_above_hint
-from ticketing.inputs.layout import (
+from ticketing.common.inputs.cluster_above import cluster_above_hint
+from ticketing.common.inputs.layout import (
     ADMIN_FILE,
     CA_FOLDER,
     CLIENT_FILE,
@@ -13,14 +13,14 @@ from ticketing.inputs.layout import (
     OPERATIONS_FILE,
     TOKEN_CHANGES_FILE,
 )
-from ticketing.inputs.problems import ConfigError, config_error
-from ticketing.inputs.values import parse_node_name
+from ticketing.common.inputs.problems import ConfigError, config_error
+from ticketing.common.inputs.values import parse_node_name
+from ticketing.common.paths import exists, is_file
 from ticketing.operate.config.directory.find import node_paths, search_path
 from ticketing.operate.config.directory.journal import Changes, commit, lock_directory
 from ticketing.operate.config.directory.record_files import encoded, read_operations, read_token_changes
 from ticketing.operate.config.directory.records import Operations, TokenChanges
 from ticketing.operate.config.load import LoadedNode, load_node
-from ticketing.paths import exists, is_file
 from ticketing.protocol.reports.platforms import directory_hint
 
 

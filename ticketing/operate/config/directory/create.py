@@ -12,9 +12,9 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.advice import Prose, cmd
-from ticketing.durable import sync_file
-from ticketing.inputs.addresses import (
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.durable import sync_file
+from ticketing.common.inputs.addresses import (
     ADMIN_OFFSET,
     CLIENT_PORT,
     PEER_OFFSET,
@@ -24,8 +24,8 @@ from ticketing.inputs.addresses import (
     parse_address,
     split_list,
 )
-from ticketing.inputs.files import reason
-from ticketing.inputs.layout import (
+from ticketing.common.inputs.files import reason
+from ticketing.common.inputs.layout import (
     ADMIN_FILE,
     CA_FOLDER,
     CLIENT_FILE,
@@ -33,14 +33,14 @@ from ticketing.inputs.layout import (
     STATE_FOLDER,
     TLS_FOLDER,
 )
-from ticketing.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.paths import exists, is_dir, is_symlink
 from ticketing.operate.config.directory import gitignore
 from ticketing.operate.config.directory.find import is_running, node_files
 from ticketing.operate.config.directory.templates import admin_toml, client_toml, node_toml
 from ticketing.operate.config.external import Pair
 from ticketing.operate.config.models import RECOVER_WITH_DEFAULT
 from ticketing.operate.config.topology import certificate_hosts, parse_host, size_error
-from ticketing.paths import exists, is_dir, is_symlink
 from ticketing.server.node.settings import NodeSpec
 from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.server.node.state_files import PERMIT

@@ -6,13 +6,13 @@ import re
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.advice import cmd
-from ticketing.inputs.cluster_above import cluster_above_hint
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
-from ticketing.inputs.problems import ConfigError, config_error
-from ticketing.inputs.reader import read_toml
-from ticketing.inputs.values import parse_node_name
-from ticketing.paths import exists, is_dir, is_file
+from ticketing.common.advice import cmd
+from ticketing.common.inputs.cluster_above import cluster_above_hint
+from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
+from ticketing.common.inputs.problems import ConfigError, config_error
+from ticketing.common.inputs.reader import read_toml
+from ticketing.common.inputs.values import parse_node_name
+from ticketing.common.paths import exists, is_dir, is_file
 
 # The lookup of a client-only install uses this module, and lacks the node's dependencies.
 lazy from ticketing.server.shell.state_dir import LOCK, running_pid

@@ -5,10 +5,10 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.problems import ConfigError, config_error
+from ticketing.common.paths import exists
 from ticketing.operate.config.edit import replace_file
-from ticketing.paths import exists
 
 FILE = ".gitignore"
 EVERYTHING = b"""\

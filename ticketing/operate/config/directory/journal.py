@@ -13,14 +13,14 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.advice import Prose, cmd
-from ticketing.durable import write_atomically
-from ticketing.inputs.files import read_bytes, reason
-from ticketing.inputs.layout import JOURNAL_FILE
-from ticketing.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.durable import write_atomically
+from ticketing.common.inputs.files import read_bytes, reason
+from ticketing.common.inputs.layout import JOURNAL_FILE
+from ticketing.common.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.paths import exists
 from ticketing.operate.config.edit import replace_file
 from ticketing.operate.config.ownership import permissions_for, user_name
-from ticketing.paths import exists
 
 Changes = dict[Path, bytes | None]
 """The new content of each file. None deletes the file."""

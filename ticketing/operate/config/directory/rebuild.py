@@ -1,11 +1,11 @@
 """Derive the operator's files from the nodes' files, after the cluster directory was lost."""
 
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import ADMIN_FILE, CA_FOLDER, CLIENT_FILE
+from ticketing.common.paths import exists
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.directory.templates import admin_toml, client_toml
-from ticketing.paths import exists
 from ticketing.server.node.settings import NodeList
 
 

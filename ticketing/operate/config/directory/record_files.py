@@ -5,10 +5,10 @@ from pathlib import Path
 
 import msgspec
 
-from ticketing.inputs.files import read_text, reason
-from ticketing.inputs.problems import ConfigError, config_error
+from ticketing.common.inputs.files import read_text, reason
+from ticketing.common.inputs.problems import ConfigError, config_error
+from ticketing.common.paths import exists, is_file, is_missing
 from ticketing.operate.config.directory.records import Operations, TokenChanges
-from ticketing.paths import exists, is_file, is_missing
 
 _CONFLICT = re.compile(
     r"""

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import msgspec
 
-from ticketing.advice import Command, cmd
+from ticketing.common.advice import Command, cmd
 from ticketing.server.node.settings import NodeSpec
 
 ROTATION_PREFIX = "name:"

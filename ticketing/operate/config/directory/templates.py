@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import tomli_w
 
-from ticketing.inputs.addresses import parse_address
-from ticketing.inputs.client_models import PushTable
-from ticketing.inputs.layout import REMOTE_FOLDER
+from ticketing.common.inputs.addresses import parse_address
+from ticketing.common.inputs.client_models import PushTable
+from ticketing.common.inputs.layout import REMOTE_FOLDER
 from ticketing.operate.config.external import Pair, as_external
 from ticketing.operate.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.operate.config.topology import node_addresses, wildcard_listeners

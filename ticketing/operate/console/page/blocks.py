@@ -6,7 +6,18 @@ Blocks hold text and tones, never markup. This module is cheap to import, becaus
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ticketing.advice import ERROR, HINT, NOTE, WARNING, Command, Label, Phrase, Prose, Selection, render
+from ticketing.common.advice import (
+    ERROR,
+    HINT,
+    NOTE,
+    WARNING,
+    Command,
+    Label,
+    Phrase,
+    Prose,
+    Selection,
+    render,
+)
 from ticketing.operate.console.text import Cell, Line, Tone
 from ticketing.operate.console.words import sentence
 

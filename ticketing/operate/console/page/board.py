@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple, TextIO
 
-from ticketing.advice import Prose, Selection, capitalized
+from ticketing.common.advice import Prose, Selection, capitalized
 from ticketing.operate.console.numbers import duration
 from ticketing.operate.console.ownership import Ownership
 from ticketing.operate.console.page.blocks import Block, Item, Verdict, detail

@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from typing import TextIO
 
-from ticketing.advice import Prose, Selection
+from ticketing.common.advice import Prose, Selection
 from ticketing.operate.console.ownership import Ownership
 from ticketing.operate.console.page.blocks import Block
 from ticketing.operate.console.page.region import Region

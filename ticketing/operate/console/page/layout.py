@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
-from ticketing.advice import NO_SELECTION, Command, NextStep, Prose, Selection, render
+from ticketing.common.advice import NO_SELECTION, Command, NextStep, Prose, Selection, render
 from ticketing.operate.console.columns import Span, fit_columns, overflow
 from ticketing.operate.console.numbers import with_durations
 from ticketing.operate.console.page.blocks import (

@@ -9,7 +9,7 @@ from rich.color import ColorSystem
 from rich.style import Style
 lazy from rich.text import Text
 
-from ticketing.advice import ERROR, WARNING, Prose, Selection, render, screen_of
+from ticketing.common.advice import ERROR, WARNING, Prose, Selection, render, screen_of
 from ticketing.operate.console.numbers import with_durations
 from ticketing.operate.console.page.blocks import Page, label_of, message
 from ticketing.operate.console.page.layout import Layout

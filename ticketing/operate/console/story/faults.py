@@ -1,6 +1,6 @@
 """The rules for a node's faults that have a start and an end: majority, leader, clock, disk and history."""
 
-from ticketing.advice import cmd
+from ticketing.common.advice import cmd
 from ticketing.operate.api_client.events import Report
 from ticketing.operate.console.story import wording
 from ticketing.operate.console.story.index import GRACE_MS, Index, has_majority, is_about, is_domain

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from ticketing.advice import Prose
+from ticketing.common.advice import Prose
 from ticketing.operate.api_client.events import Report
 from ticketing.operate.console.text import Tone
 from ticketing.operate.console.words import listed

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 
-from ticketing.advice import Prose, cmd
+from ticketing.common.advice import Prose, cmd
 from ticketing.operate.api_client.events import Report
 from ticketing.operate.api_client.keys import with_token_name
 from ticketing.operate.console.numbers import duration

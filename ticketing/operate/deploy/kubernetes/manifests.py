@@ -6,10 +6,11 @@ import os
 import re
 from pathlib import Path
 
-from ticketing.advice import Prose, cmd
-from ticketing.advice.programs import KUBECTL, kubectl
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.problems import config_error
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.advice.programs import KUBECTL, kubectl
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import is_file
 from ticketing.operate.deploy.cluster import STOP_MARGIN_S, DeployedCluster
 from ticketing.operate.deploy.files import Files, render
 from ticketing.operate.deploy.kubernetes import SECRETS_FILE
@@ -20,7 +21,6 @@ from ticketing.operate.deploy.kubernetes.secrets import (
     ports_of,
     stop_wait_s,
 )
-from ticketing.paths import is_file
 from ticketing.protocol.reports.platforms import Pod
 
 _QUANTITY = r"[1-9]\d*[MGT]i?"

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
-from ticketing.advice import Command, programs
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.problems import config_error
+from ticketing.common.advice import Command, programs
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import exists
 from ticketing.operate.deploy.kubernetes import CHART_VALUES
-from ticketing.paths import exists
 
 APPLIED = "chart-settings.json"
 """The file in the cluster directory that holds the `Settings` which the nodes' files have."""

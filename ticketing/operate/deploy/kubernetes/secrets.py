@@ -6,17 +6,17 @@ from pathlib import Path
 
 import tomli_w
 
-from ticketing.inputs.addresses import parse_address
-from ticketing.inputs.client_file import ConnectionFlags, find_access, find_admin
-from ticketing.inputs.files import read_bytes, read_text
-from ticketing.inputs.layout import TOKENS_SUFFIX
-from ticketing.inputs.problems import config_error
-from ticketing.inputs.reader import read_toml
+from ticketing.common.inputs.addresses import parse_address
+from ticketing.common.inputs.client_file import ConnectionFlags, find_access, find_admin
+from ticketing.common.inputs.files import read_bytes, read_text
+from ticketing.common.inputs.layout import TOKENS_SUFFIX
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.inputs.reader import read_toml
+from ticketing.common.paths import exists
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.named_tokens import tokens_content
 from ticketing.operate.config.revision import read_revision, with_revision
 from ticketing.operate.deploy.cluster import DeployedCluster
-from ticketing.paths import exists
 from ticketing.protocol.reports.platforms import Pod, pod_at
 from ticketing.server.node.settings import NodeSpec
 from ticketing.server.node.state_files import PERMIT, REPLACE

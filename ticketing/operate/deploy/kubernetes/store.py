@@ -19,10 +19,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.inputs.client_file import read_client_file
-from ticketing.inputs.files import read_bytes
-from ticketing.inputs.layout import CLIENT_FILE, FORMER_FOLDER
-from ticketing.inputs.problems import config_error
+from ticketing.common.inputs.client_file import read_client_file
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.layout import CLIENT_FILE, FORMER_FOLDER
+from ticketing.common.inputs.problems import config_error
+from ticketing.common.paths import exists, is_file, is_symlink
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.config.credentials.certificate_files import signing_ca
 from ticketing.operate.config.credentials.named_files import find_named, secret_in_use
@@ -43,7 +44,6 @@ from ticketing.operate.deploy.kubernetes.secrets import (
     encoded,
     mounted_secrets,
 )
-from ticketing.paths import exists, is_file, is_symlink
 
 ARCHIVE = "cluster.tar.gz"
 OWNER_LABEL = "ticketing/cluster"

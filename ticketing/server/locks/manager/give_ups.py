@@ -9,10 +9,10 @@ Invariants: a call counts once, and the rows of one second are bounded however m
 from collections import deque
 from typing import Final
 
+from ticketing.common.units import SECOND
 from ticketing.server.locks.counts import add_count
 from ticketing.server.locks.manager.records import Waiter
 from ticketing.server.locks.token_names import holder_label
-from ticketing.units import SECOND
 
 ROWS_PER_S: Final = 200
 """This many calls a second get a row each. As many further rows count the rest by key and client token."""

@@ -3,6 +3,7 @@
 from collections import OrderedDict, deque
 from typing import Final
 
+from ticketing.common.units import MS, NEVER_NS, SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.fields import WATCH_S
 from ticketing.protocol.inspection import format_state
@@ -14,7 +15,6 @@ from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
 from ticketing.server.locks.manager.records import INSPECT, Request
 from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.table.index import HeldKeys
-from ticketing.units import MS, NEVER_NS, SECOND
 
 OPEN_MAX = 12_000
 WATCHES_MAX = 10_000

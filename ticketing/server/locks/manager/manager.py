@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
+from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX, is_valid_group
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, RaiseTokens, Revoke
@@ -59,7 +60,6 @@ from ticketing.server.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable
 from ticketing.server.locks.token_names import owner_id_of
-from ticketing.units import NEVER_NS
 
 __all__ = ["LOST", "LockManager", "ManagerLimits"]
 

@@ -4,11 +4,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from ticketing.common.units import MS, NEVER_NS, SECOND
 from ticketing.protocol.fields import WAIT_MAX
 from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.token_names import owner_id_of
-from ticketing.units import MS, NEVER_NS, SECOND
 
 SERIAL_BITS: Final = 48
 """A rank is an arrival time followed by a serial number of this width."""

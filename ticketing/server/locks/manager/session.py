@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from ticketing.native import mypyc_attr
+from ticketing.common.native import mypyc_attr
+from ticketing.common.units import NEVER_NS
 from ticketing.protocol.rights import FULL_RIGHTS
 from ticketing.server.locks.table.record import LockRecord
-from ticketing.units import NEVER_NS
 
 # The values of `ManagerSession.liveness`, in rising order of suspicion. The module `liveness` has the transitions.
 UNCHECKABLE: Final = 0

@@ -4,11 +4,11 @@ from collections import deque
 from itertools import accumulate
 from typing import Final
 
+from ticketing.common.units import SECOND
 from ticketing.server.locks.counts import add_count
 from ticketing.server.locks.manager.give_ups import EndedCalls, GiveUps
 from ticketing.server.locks.manager.records import Waiter
 from ticketing.server.locks.manager.session import ManagerSession
-from ticketing.units import SECOND
 
 COUNTERS = (
     "granted",  # the key was free

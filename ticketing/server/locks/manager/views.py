@@ -3,6 +3,7 @@
 from itertools import islice
 from typing import NamedTuple
 
+from ticketing.common.units import MS
 from ticketing.protocol.fields import HOLDERS_LISTED_MAX, SHARED
 from ticketing.protocol.frames import READS_WEIGHTS
 from ticketing.protocol.inspection import HolderInfo, KeyInfo
@@ -13,7 +14,6 @@ from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.table.index import HeldKeys
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.token_names import owner_id_of
-from ticketing.units import MS
 
 EXAMINED_MAX = 2_000
 BLOCKERS_MAX = 128

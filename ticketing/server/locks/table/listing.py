@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from heapq import heapify, heappop, heapreplace
 
+from ticketing.common.units import SECOND
 from ticketing.server.locks.table.index import HeldKeys, TokenCursor
 from ticketing.server.locks.table.record import LockRecord
-from ticketing.units import SECOND
 
 PAGE_MAX = 1_000
 

@@ -6,11 +6,11 @@ take constant time. A removed record links to `DETACHED`, so reference counting 
 
 from typing import Final
 
-from ticketing.native import mypyc_attr
+from ticketing.common.native import mypyc_attr
+from ticketing.common.units import SECOND
 from ticketing.protocol.fields import SHARED, slots_in
 from ticketing.server.locks.commands import UNKNOWN_WAIT
 from ticketing.server.locks.token_names import NOTE_SEPARATOR, SEPARATOR
-from ticketing.units import SECOND
 
 EARLIEST_NS: Final = -(1 << 62)
 """Earlier than every timestamp. A timestamp can be negative, because a grant can predate this machine's boot."""

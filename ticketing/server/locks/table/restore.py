@@ -5,6 +5,7 @@ from heapq import heappop, heappush
 
 import msgspec
 
+from ticketing.common.units import RATE_PER_MILLE
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group, parse_mask
 from ticketing.server.locks.table.cancelled_owners import CancelledOwners
 from ticketing.server.locks.table.record import DETACHED, GroupRecord, LockRecord, WeightedRecord, permit_key
@@ -12,7 +13,6 @@ from ticketing.server.locks.table.semaphore import lowest_slot
 from ticketing.server.locks.table.snapshot import HeldRecord
 from ticketing.server.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.server.locks.table.table import ADMIN_IDS_MAX, LockTable
-from ticketing.units import RATE_PER_MILLE
 
 _decoder = msgspec.msgpack.Decoder(list[HeldRecord])
 

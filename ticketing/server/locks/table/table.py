@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
+from ticketing.common.units import NEVER_NS, SECOND
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 from ticketing.server.locks.commands import (
     ANY_RENEWAL,
@@ -41,7 +42,6 @@ from ticketing.server.locks.table.record import (
 from ticketing.server.locks.table.semaphore import lowest_free, lowest_slot
 from ticketing.server.locks.table.snapshot import SnapshotReader
 from ticketing.server.locks.table.snapshot_header import SNAPSHOT_FORMAT, WEIGHTED_FORMAT, SnapshotHeader
-from ticketing.units import NEVER_NS, SECOND
 
 NO_EFFECT: Final = -1
 """The outcome of a command whose condition failed."""

@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from ticketing.common.units import MS
 from ticketing.server.node.bootstrap.majority import Offers
 from ticketing.server.node.bootstrap.messages import (
     REASON_MAX,
@@ -32,7 +33,6 @@ from ticketing.server.node.state.initial import (
     permit_is_fresh,
 )
 from ticketing.server.node.state_files import Epoch
-from ticketing.units import MS
 
 
 class _Promised(NamedTuple):

@@ -1,10 +1,10 @@
 """Know which members cannot write to `state/`, so that leadership avoids them and redundancy leaves them out."""
 
+from ticketing.common.units import SECOND
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.shell import Shell
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import SECOND
 
 REPORT_EVERY_NS = SECOND
 REPORT_VALID_NS = 3 * SECOND

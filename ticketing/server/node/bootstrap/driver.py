@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
+from ticketing.common.units import MS
 from ticketing.server.node.bootstrap.covers import roster_of
 from ticketing.server.node.bootstrap.journal import LeaseJournal
 from ticketing.server.node.bootstrap.messages import decode_bootstrap, encode_bootstrap
@@ -18,7 +19,6 @@ from ticketing.server.node.state.initial import InitialState, first_token, stand
 from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.node.state_files import Cover, LeaseBound
 from ticketing.server.raft.quorum import Vote, outcome
-from ticketing.units import MS
 
 
 class BootstrapDriver:

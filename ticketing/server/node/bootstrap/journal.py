@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import LEASE_MAX, WAIT_MAX
 from ticketing.server.node.bootstrap.covers import OwnCover
 from ticketing.server.node.settings import NodeSettings
@@ -18,7 +19,6 @@ from ticketing.server.node.state.initial import QUARANTINE_S, InitialState
 from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.node.state.replicated import ReplicatedState
 from ticketing.server.node.state_files import Cover, Epoch, LeaseBound, StoredCover
-from ticketing.units import MS, SECOND
 
 QUARANTINE_NS = QUARANTINE_S * SECOND
 PERIOD_NS = (WAIT_MAX + LEASE_MAX) * SECOND

@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from itertools import combinations
 from typing import NamedTuple
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.messages import REASON_MAX, Offer
 from ticketing.server.node.bootstrap.state import BootstrapState, Cause
 from ticketing.server.node.peers.handshake import LinkPeer
 from ticketing.server.node.state_files import Roster, with_rate_margin
-from ticketing.units import MS, SECOND
 
 SILENCE_MIN_NS = 10 * SECOND
 """The least age of an offer. It leaves time for an election, a resume or another proposal, even if leases are short."""

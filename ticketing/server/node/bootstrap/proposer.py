@@ -6,6 +6,7 @@ The first configured node has it. For a recovery by a majority, every node does.
 from enum import IntEnum
 from typing import NamedTuple
 
+from ticketing.common.units import SECOND
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.majority import Offers, Plan
 from ticketing.server.node.bootstrap.messages import (
@@ -35,7 +36,6 @@ from ticketing.server.node.state.initial import (
     permit_is_fresh,
 )
 from ticketing.server.node.state_files import bounds_agree
-from ticketing.units import SECOND
 
 REQUEST_NS = 600 * SECOND
 """A blocked `form` request expires after this time, because the operator's confirmation may be outdated."""

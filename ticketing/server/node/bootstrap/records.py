@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from ticketing.common.units import MS
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.node.bootstrap.covers import OwnCover
 from ticketing.server.node.shell import Shell
@@ -14,7 +15,6 @@ from ticketing.server.node.state.initial import InitialState, stored_mark
 from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.node.state.replicated import DomainInfo
 from ticketing.server.node.state_files import FLOOR, RECORD
-from ticketing.units import MS
 
 TOKENS_RESERVED = 1 << 19
 """How far the mark runs ahead of the next fencing token. It is raised again when half of that is used."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from ticketing.common.units import MS
 from ticketing.server.node.bootstrap.journal import QUARANTINE_NS, LeaseJournal
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.handshake import LinkPeer
@@ -14,7 +15,6 @@ from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.state.initial import DomainId
 from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.node.state_files import Duration, LeaseBound, bounds_agree, with_rate_margin
-from ticketing.units import MS
 
 REPORT_EVERY_NS = 500 * MS
 GAIN_MIN_NS = 10 * MS

@@ -4,13 +4,13 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.messages import BootstrapMessage
 from ticketing.server.node.peers.handshake import LinkPeer
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.state.initial import InitialState
 from ticketing.server.node.state_files import Cover, LeaseBound
-from ticketing.units import MS, SECOND
 
 RELEASE_MS = 1_767_225_600_000
 """2026-01-01. An earlier wall clock is certainly wrong."""

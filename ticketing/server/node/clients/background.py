@@ -3,13 +3,13 @@
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
 from ticketing.server.node.clients.evidence import Presence
 from ticketing.server.node.clients.output import SessionOutput
 from ticketing.server.node.clients.sessions import SessionTable
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.shell import Shell
-from ticketing.units import MS, SECOND
 
 KEEPALIVE_NS = 3 * SECOND
 """A session gets a keep-alive after this long without output."""

@@ -1,5 +1,6 @@
 """Authenticate client connections, decode their input, and build the parts that serve them."""
 
+from ticketing.common.units import SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.handshake import (
     NONCE_BYTES,
@@ -22,7 +23,6 @@ from ticketing.server.node.clients.token_sync import TokenSync
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.shell import Shell
-from ticketing.units import SECOND
 
 ELECTION_NS = 2 * SECOND
 """The banner reports an outage once no leader has served for this long. An election takes less."""

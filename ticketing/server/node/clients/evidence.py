@@ -3,10 +3,10 @@
 Nothing here runs for a request, sends anything or affects a decision of the node.
 """
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports import models
 from ticketing.server.locks.manager.session import UNCHECKABLE
 from ticketing.server.node.session import ClientSession
-from ticketing.units import MS, SECOND
 
 ABSENT_NS = 7 * SECOND
 """A running library answers a keep-alive every 3 s, so this allows for one late answer."""

@@ -15,7 +15,8 @@ See design/specification.md#token-rights.
 
 from collections.abc import Iterable
 
-from ticketing.inputs.values import parse_token, token_spellings
+from ticketing.common.inputs.values import parse_token, token_spellings
+from ticketing.common.units import SECOND
 from ticketing.protocol import frames
 from ticketing.protocol.rights import FULL_RIGHTS, Rights
 from ticketing.server.node.clients.access import SessionAccess
@@ -29,7 +30,6 @@ from ticketing.server.node.clients.token_list import (
 )
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.shell import Shell
-from ticketing.units import SECOND
 
 ROLLOUT_NS = 20 * SECOND
 """How long a running node may be outdated while a change goes from host to host. Nodes check their files every 10 s."""

@@ -15,12 +15,12 @@ A `recheck` fetches those samples sooner. It never counts a peer.
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from ticketing.common.units import MS, NEVER_NS, SECOND
 from ticketing.server.node.clock.messages import ClockProbe, ClockReply
 from ticketing.server.node.clock.samples import READING_ERROR_NS, SAMPLE_VALID_NS, PeerClock
 from ticketing.server.node.clock.view import ClockView
 from ticketing.server.raft.quorum import majority
 from ticketing.server.raft.types import Member
-from ticketing.units import MS, NEVER_NS, SECOND
 
 PROBE_EVERY_NS = 1 * SECOND
 PROBE_AGAIN_NS = 250 * MS

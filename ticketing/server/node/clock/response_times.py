@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from ticketing.units import SECOND
+from ticketing.common.units import SECOND
 
 SAMPLES_MAX = 60
 """About a minute of probes."""

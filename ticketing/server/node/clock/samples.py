@@ -10,9 +10,9 @@ receive time. The midpoint of that interval is the estimate, and half its width 
 from collections import deque
 from typing import NamedTuple
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.clock.messages import ClockReply
 from ticketing.server.node.clock.response_times import ResponseTimes
-from ticketing.units import MS, SECOND
 
 PPB = 1_000_000_000
 """Rates are relative and in parts per billion."""

@@ -22,6 +22,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT
 from ticketing.server.node import incarnation as features
 from ticketing.server.node.bootstrap.covers import CoverAck, StoreCover, all_keep_covers, roster_of
@@ -34,7 +35,6 @@ from ticketing.server.node.state.local import MemberState
 from ticketing.server.node.state.members import MemberRecord
 from ticketing.server.node.state_files import Cover, Roster
 from ticketing.server.raft.types import Configuration
-from ticketing.units import MS, SECOND
 
 RESEND_NS = 200 * MS
 CLOSED_NS = SECOND

@@ -3,6 +3,7 @@
 from collections import deque
 from typing import Any
 
+from ticketing.common.units import MS, NEVER_NS
 from ticketing.server.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands, size_of
 from ticketing.server.locks.commands import LockCommand
 from ticketing.server.locks.manager.admission.capacity import ManagerLimits
@@ -15,7 +16,6 @@ from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.state.local import MemberState
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.log import ENTRY_OVERHEAD
-from ticketing.units import MS, NEVER_NS
 
 ENTRY_BYTES_MAX = 64 * 1024
 """Larger batches are split, so that no entry takes long to apply or fills Raft's window alone."""

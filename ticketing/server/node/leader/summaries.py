@@ -25,12 +25,12 @@ from itertools import islice
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.locks.manager.leader_changes.keys_with_waiters import KEYS_MAX
 from ticketing.server.node.leader.state import ServingLeader
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.state.local import MemberState
-from ticketing.units import MS, SECOND
 
 REFRESH_NS = 1 * SECOND
 FRESH_NS = 300 * MS

@@ -4,12 +4,12 @@ Invariant: after an outage, a resumed leader grants no fencing token that a reve
 Invariant: a leader proposes a raise only after it has synced a mark above it.
 """
 
+from ticketing.common.units import MS
 from ticketing.server.locks.codec import encode_commands
 from ticketing.server.locks.commands import LockCommand, RaiseTokens
 from ticketing.server.node.bootstrap.records import DomainRecords
 from ticketing.server.node.state.initial import clock_token
 from ticketing.server.node.state.local import MemberState
-from ticketing.units import MS
 
 
 class TokenRaise:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from ticketing.common.units import SECOND
 from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.audit import UNFIT, Code
 from ticketing.protocol.reports.models import AuditAction
@@ -27,7 +28,6 @@ from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import SECOND
 
 _LEADER = Role.LEADER
 

@@ -6,13 +6,13 @@ leaves many ends.
 
 from collections import Counter
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.record import Ended
 from ticketing.server.locks.table.table import LockTable, Revocation
 from ticketing.server.node.events import EventLog
 from ticketing.server.node.management.recorder import Cause, Recorder
 from ticketing.server.node.shell import Shell
-from ticketing.units import MS, SECOND
 
 HOT_KEYS_MAX = 2_048
 WINDOW_NS = 30 * SECOND

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec import UNSET
 
+from ticketing.common.units import MS
 from ticketing.protocol.reports import models
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction
@@ -36,7 +37,6 @@ from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.checksums import ChecksumCallback, Checksums
 from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.raft.types import Member
-from ticketing.units import MS
 
 _TRANSFER_REFUSALS = {
     "no_such_voter": "that node is not a reachable voter, or it is stopping; run `ticketing node list`",

@@ -5,6 +5,7 @@ The source polls existing state a few times a second, so it adds nothing to the 
 
 from collections import Counter
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.clients import Clients
 from ticketing.server.node.clock.gate import SOURCE_PENDING, ClockGate, read_together
 from ticketing.server.node.events import EventLog
@@ -17,7 +18,6 @@ from ticketing.server.node.session import ClientSession
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.raft.core import Raft
-from ticketing.units import MS, SECOND
 
 POLL_NS = 200 * MS
 TOTALS_NS = 1 * SECOND

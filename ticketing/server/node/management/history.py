@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports import models, timeline
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.token_names import split_label
@@ -31,7 +32,6 @@ from ticketing.server.node.management.scans import SLICE, Scan, grant_slices
 from ticketing.server.node.management.status import as_json
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.local import LocalProcess
-from ticketing.units import MS, SECOND
 
 TIME_LIMIT_MS = 1 << 53
 

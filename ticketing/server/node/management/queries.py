@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import SHARED, WAIT_MAX
 from ticketing.protocol.reports import models
 from ticketing.protocol.reports.audit import attribution
@@ -40,7 +41,6 @@ from ticketing.server.node.snapshots.manager import SnapshotManager
 from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.types import Member
-from ticketing.units import MS, SECOND
 
 WAITERS_PER_SLICE = 200
 """Describing a waiter and its key takes ten times as long as examining it."""

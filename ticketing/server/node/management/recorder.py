@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.reports.models import HISTORY_KINDS
 from ticketing.protocol.reports.slots import ranges_of
@@ -23,7 +24,6 @@ from ticketing.server.locks.token_names import split_label
 from ticketing.server.node.management.draft import Draft, details_of, permit_limit
 from ticketing.server.node.shell import Shell
 from ticketing.server.raft.types import MIB
-from ticketing.units import MS, SECOND
 
 OUTCOMES = range(5)
 """What became of a grant. The numbers are stored."""

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports import models
 from ticketing.server.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.server.locks.table.table import LockTable
@@ -43,7 +44,6 @@ from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.node.state.members import MemberRecord
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
-from ticketing.units import MS, SECOND
 
 STATUS_FORMAT = 1
 HEARD_NS = 2 * SECOND

@@ -4,6 +4,7 @@ Invariant: no process can make its own address count for a certificate. A new ad
 file or through the leader.
 """
 
+from ticketing.common.units import SECOND
 from ticketing.server.node.membership.messages import DialMe, JoinRequest, Moves, decode_moves, encode
 from ticketing.server.node.membership.rejoin import LeaderAt
 from ticketing.server.node.peers.framing import PeerKind
@@ -12,7 +13,6 @@ from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.settings import NodeSpec
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.local import LocalProcess
-from ticketing.units import SECOND
 
 CLAIMS_MAX = 8
 CLAIM_NS = 10 * SECOND

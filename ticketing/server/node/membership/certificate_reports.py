@@ -4,13 +4,13 @@ import math
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.handshake import LinkPeer
 from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.shell import Shell
-from ticketing.units import MS, SECOND
 
 REPORT_EVERY_NS = SECOND
 """A report is repeated, because a full link drops frames."""

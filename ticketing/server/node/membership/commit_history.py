@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from ticketing.units import MS
+from ticketing.common.units import MS
 
 _SAMPLE_EVERY_NS = 25 * MS
 _SAMPLE_LATE_NS = 200 * MS

@@ -6,6 +6,7 @@ A coordinator lives for one leader term. It builds a fresh `ClusterView` for eac
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from ticketing.common.units import SECOND
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.node.bootstrap.covers import all_keep_covers
@@ -30,7 +31,6 @@ from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.raft.membership import ChangeRefused
 from ticketing.server.raft.progress import Flow
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import SECOND
 
 REJOIN_NS = 10 * SECOND
 """The time that a restarted process needs to become a voter, including its wait behind others."""

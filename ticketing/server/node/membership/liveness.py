@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
+from ticketing.common.units import SECOND
 from ticketing.protocol.reports.models import Cause
 from ticketing.server.node.membership.fitness import Fitness, distant_among
 from ticketing.server.node.membership.verdict import Conditions, Fault, halting_causes, weakening_causes
@@ -17,7 +18,6 @@ from ticketing.server.node.membership.voter_faults import describe_causes
 from ticketing.server.node.settings import NodeList
 from ticketing.server.node.state.members import Members
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import SECOND
 
 SILENT_NS = 1 * SECOND
 

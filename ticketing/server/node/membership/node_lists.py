@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import address_problem
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction
@@ -30,7 +31,6 @@ from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.settings import NODES, SIZES, NodeList, NodeSettings
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.local import LocalProcess
-from ticketing.units import MS, SECOND
 
 REPEAT_NS = 2 * SECOND
 LEADERLESS_NS = 3 * SECOND

@@ -6,6 +6,7 @@ follows hints to a leader that has moved, and it never gives up.
 
 from typing import NamedTuple
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.membership.messages import (
     TEXT_MAX,
     JoinAccepted,
@@ -17,7 +18,6 @@ from ticketing.server.node.membership.messages import (
 from ticketing.server.node.settings import NodeSettings, NodeSpec, OperatorCommand
 from ticketing.server.node.state.members import Members
 from ticketing.server.raft.types import Member
-from ticketing.units import MS, SECOND
 
 ASK_EVERY_NS = 1 * SECOND
 NEXT_NODE_NS = 200 * MS

@@ -2,6 +2,7 @@
 
 from collections import deque
 
+from ticketing.common.units import SECOND
 from ticketing.server.node.membership.messages import Removed, encode
 from ticketing.server.node.peers.framing import PeerKind
 from ticketing.server.node.peers.handshake import LinkPeer
@@ -9,7 +10,6 @@ from ticketing.server.node.peers.links import Peers
 from ticketing.server.node.state.members import MemberRecord
 from ticketing.server.node.state.replicated import ReplicatedState
 from ticketing.server.raft.types import Member
-from ticketing.units import SECOND
 
 REMEMBERED_MAX = 64
 

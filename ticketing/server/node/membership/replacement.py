@@ -14,6 +14,7 @@ Decisions are replicated and requests are repeated every second, so a new leader
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ticketing.common.units import SECOND
 from ticketing.protocol.reports.audit import Code, attribution
 from ticketing.protocol.reports.models import AuditAction
 from ticketing.protocol.reports.redundancy import problems, repairs
@@ -49,7 +50,6 @@ from ticketing.server.node.settings import CLOCK_GENERATION_MAX, NodeList, NodeS
 from ticketing.server.node.state.members import ListChange, MemberRecord, MembersChange
 from ticketing.server.raft.membership import moving_to, swapping, with_learner, without_learner
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import SECOND
 
 LEARNER_SILENT_NS = 10 * SECOND
 REQUEST_VALID_NS = 3 * SECOND

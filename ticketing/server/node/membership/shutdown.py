@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.bootstrap.journal import LeaseJournal
 from ticketing.server.node.clients import Clients
 from ticketing.server.node.membership.messages import StopMessage, StopRequest, encode
@@ -26,7 +27,6 @@ from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
 from ticketing.server.raft.types import Member
-from ticketing.units import MS, SECOND
 
 APPROVAL_TIMEOUT_NS = 5 * SECOND
 """How long an operator's stop request waits. This spans the second in which a new leader approves nothing."""

@@ -10,12 +10,12 @@ By then a stopped voter shows as silent.
 
 from typing import NamedTuple
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports.redundancy import halting_refusal
 from ticketing.server.node.membership.liveness import ClusterView
 from ticketing.server.node.membership.messages import LONG_TEXT_MAX, IfHalting, StopRequest, StopResponse
 from ticketing.server.raft.quorum import majority
 from ticketing.server.raft.types import Member
-from ticketing.units import MS, SECOND
 
 FIRST_SECOND_NS = 1 * SECOND
 REQUEST_EVERY_NS = 500 * MS

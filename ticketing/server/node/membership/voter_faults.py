@@ -9,6 +9,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports.models import Cause
 from ticketing.server.node.bootstrap.disk_faults import DiskFaults
 from ticketing.server.node.clock.gate import ClockGate
@@ -17,7 +18,6 @@ from ticketing.server.node.membership.verdict import Fault, FaultKind, fault
 from ticketing.server.node.state.local import LocalProcess
 from ticketing.server.node.state.members import Members
 from ticketing.server.raft.types import Configuration, Member
-from ticketing.units import MS, SECOND
 
 LASTING_NS = 3 * SECOND
 """A link or a clock counts as faulty after this long, so that a restart or a slow probe raises no alarm."""

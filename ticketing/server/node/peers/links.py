@@ -9,6 +9,7 @@ from functools import partial
 from random import Random
 from typing import Protocol
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.node.peers.framing import FrameDecoder, encode_frame
 from ticketing.server.node.peers.handshake import (
     ACCEPTOR,
@@ -22,7 +23,6 @@ from ticketing.server.node.peers.handshake import (
     Refusal,
 )
 from ticketing.server.node.shell import Link, Shell
-from ticketing.units import MS, SECOND
 
 HANDSHAKE_NS = 5 * SECOND
 REDIAL_MIN_NS = 100 * MS

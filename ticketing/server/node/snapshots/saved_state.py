@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ticketing.common.units import MS, RATE_PER_MILLE, SECOND
 from ticketing.protocol.releases import FINISHED
 from ticketing.server.locks.table.restore import BadSnapshot
 from ticketing.server.node import incarnation as features
@@ -23,7 +24,6 @@ from ticketing.server.node.state.members import Members
 from ticketing.server.node.state.replicated import ReplicatedState
 from ticketing.server.node.state_files import CLOCK_BEHIND_NS, Epoch
 from ticketing.server.raft.types import Member, SavedEntry, SavedLog
-from ticketing.units import MS, RATE_PER_MILLE, SECOND
 
 
 class CannotResumeError(Exception):

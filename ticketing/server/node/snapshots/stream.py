@@ -6,6 +6,7 @@ carries the sender's elapsed clock, from which the receiver derives lease ages.
 
 import msgspec
 
+from ticketing.common.units import RATE_PER_MILLE, SECOND
 from ticketing.server.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.server.locks.table.snapshot import SnapshotReader
 from ticketing.server.locks.table.snapshot_header import SnapshotHeader
@@ -15,7 +16,6 @@ from ticketing.server.node.shell import Link, Shell
 from ticketing.server.node.state.members import Members
 from ticketing.server.node.state.replicated import DomainInfo, ReplicatedState
 from ticketing.server.raft.types import BLANK, Base, Member
-from ticketing.units import RATE_PER_MILLE, SECOND
 
 FORMAT = 1
 SLICE_RECORDS = 500

@@ -8,11 +8,11 @@ its current index.
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.locks.table.checksum import TableChecksum
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.state.replicated import ReplicatedState
 from ticketing.server.raft.quorum import EVERYTHING
-from ticketing.units import MS, SECOND
 
 REQUESTS_MAX = 4
 """Concurrent requests. Each may retain a copy of the records that change while it runs."""

@@ -2,6 +2,7 @@
 
 import zlib
 
+from ticketing.common.units import SECOND
 from ticketing.server.locks.codec import decode_commands
 from ticketing.server.locks.commands import LockCommand
 from ticketing.server.locks.table.table import LockTable
@@ -10,7 +11,6 @@ from ticketing.server.node.state.initial import InitialState
 from ticketing.server.node.state.members import MemberRecord, Members
 from ticketing.server.raft.messages import decode_change
 from ticketing.server.raft.types import Base, Configuration, Entry, EntryKind, Member, first_base
-from ticketing.units import SECOND
 
 __all__ = ["DomainInfo", "ReplicatedState", "formed_state"]
 

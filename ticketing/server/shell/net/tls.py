@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from ticketing.certificates import NodeCertificate, load_ca, load_identity, subject_names
+from ticketing.common.certificates import NodeCertificate, load_ca, load_identity, subject_names
 from ticketing.server.shell.settings import TlsFiles
 
 _RECORD_BYTES_MAX = 16_384

@@ -6,7 +6,7 @@ import pytest
 
 from tests.server.locks.inspection import is_starved
 from tests.server.locks.manager.harness import BUDGET, FIRST_TOKEN, OWNER, Client, Harness, clients
-from ticketing.native import is_compiled
+from ticketing.common.native import is_compiled
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.server.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands

@@ -4,10 +4,10 @@ from copy import copy
 from random import Random
 
 from tests.server.locks.manager.harness import OWNER, Client, S
+from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import ActiveKey, Waiter
-from ticketing.units import NEVER_NS
 
 
 def waiter(client: Client, owner: int, wait: int, read_ns: int) -> Waiter:

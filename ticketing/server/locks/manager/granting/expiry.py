@@ -1,11 +1,11 @@
 """Finds expired leases and proposes their end. See design/specification.md#leases."""
 
+from ticketing.common.units import MS
 from ticketing.server.locks.manager.granting.lost_clients import LostClients
 from ticketing.server.locks.manager.granting.scheduler import KeyScheduler
 from ticketing.server.locks.manager.output.proposals import ProposalBuffer
 from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
 from ticketing.server.locks.table.table import LockTable
-from ticketing.units import MS
 
 EXPIRIES_PER_SLICE = 256
 EXPIRIES_IN_FLIGHT_MAX = 2_000

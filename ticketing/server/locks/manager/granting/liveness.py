@@ -11,10 +11,10 @@ each state means for a queue.
 from collections import OrderedDict, deque
 from typing import Final
 
+from ticketing.common.units import MS, NEVER_NS
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import ActiveKey
 from ticketing.server.locks.manager.session import ANSWERING, PROBED, SILENT, ManagerSession
-from ticketing.units import MS, NEVER_NS
 
 TICK_NS: Final = 100 * MS
 SILENT_TICKS: Final = 5

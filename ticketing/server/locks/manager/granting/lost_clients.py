@@ -29,6 +29,7 @@ from collections import OrderedDict
 from itertools import islice
 from typing import Final
 
+from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import SHARED
 from ticketing.server.locks.manager.granting.liveness import TICK_NS, Liveness
 from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
@@ -38,7 +39,6 @@ from ticketing.server.locks.manager.session import UNCHECKABLE, ManagerSession
 from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import LockTable
-from ticketing.units import MS, SECOND
 
 RECENT_NS: Final = 400 * MS
 """Input from this long before an expiry counts. With the time for an answer, it must stay below guarantee 5's 1 s."""

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
+from ticketing.common.units import MS, NEVER_NS
 from ticketing.protocol.fields import SET_KEYS_MAX
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import ActiveKey, Waiter
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import LockTable
-from ticketing.units import MS, NEVER_NS
 
 ROUNDS_MAX: Final = SET_KEYS_MAX
 """How many rounds a waiter is passed for. Callers that take its keys in a fixed order need one for each."""

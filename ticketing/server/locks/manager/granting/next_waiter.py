@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from ticketing.common.units import MS
 from ticketing.protocol import frames
 from ticketing.server.locks.manager.granting.lost_clients import LostClients
 from ticketing.server.locks.manager.in_flight.held_quotas import HeldQuotas
@@ -14,7 +15,6 @@ from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import TIMEOUT, ActiveKey, Request, Waiter
 from ticketing.server.locks.manager.session import NO_SESSION, PROBED, SILENT
 from ticketing.server.locks.table.record import LockRecord
-from ticketing.units import MS
 
 CONFIRMED_NS: Final = 50 * MS
 """A majority's answer vouches for the timeouts of this long, so that a rush needs no barriers."""

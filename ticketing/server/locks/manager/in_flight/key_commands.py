@@ -4,6 +4,7 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
+from ticketing.common.units import MS
 from ticketing.server.locks.codec import change_size, size_of
 from ticketing.server.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
 from ticketing.server.locks.counts import add_count
@@ -35,7 +36,6 @@ from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable
 from ticketing.server.locks.token_names import NOTE_SEPARATOR, SEPARATOR, holder_label
-from ticketing.units import MS
 
 
 class KeyCommands:

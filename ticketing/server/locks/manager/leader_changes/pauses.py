@@ -9,6 +9,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.locks.manager.in_flight.group_grants import GroupGrants
 from ticketing.server.locks.manager.leader_changes.keys_with_waiters import CALLS_MAX
 from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
@@ -16,7 +17,6 @@ from ticketing.server.locks.manager.queues.key_lists import queue_from
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import ActiveKey, Waiter
 from ticketing.server.locks.table.record import LockRecord
-from ticketing.units import MS, SECOND
 
 PAUSE_NS: Final = 250 * MS
 RECONNECT_NS: Final = 3_500 * MS

@@ -6,8 +6,8 @@ request arrived. A barrier is the round of majority acknowledgements that proves
 
 from collections import deque
 
+from ticketing.common.units import NEVER_NS
 from ticketing.server.locks.manager.records import Request
-from ticketing.units import NEVER_NS
 
 
 class BarrierQueue:

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from typing import Final
 
+from ticketing.common.units import MS
 from ticketing.protocol import frames
 from ticketing.server.locks.counts import add_count
 from ticketing.server.locks.manager.records import CANCEL, EXTEND, RELEASE, Request, Waiter
 from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.record import LockRecord
-from ticketing.units import MS
 
 WAITED_MS_MAX: Final = 0xFFFF_FFFF
 

@@ -2,8 +2,8 @@
 
 from typing import Final
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.locks.manager.records import ActiveKey
-from ticketing.units import MS, SECOND
 
 PERIOD_NS: Final = 250 * MS
 """Keys and the rush as a whole are judged this often."""

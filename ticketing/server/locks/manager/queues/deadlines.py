@@ -9,8 +9,8 @@ Invariant: no wait ends early. A list is in arrival order, so a wait can end up 
 from heapq import heappop, heappush
 from typing import Final
 
+from ticketing.common.units import NEVER_NS
 from ticketing.server.locks.manager.records import Waiter
-from ticketing.units import NEVER_NS
 
 SLOT_BITS: Final = 22
 

@@ -13,8 +13,8 @@ An age never puts a call ahead of an older call of its session. For example:
 A returning waiter began before its session's newer calls, so they do not hold it back.
 """
 
+from ticketing.common.units import NEVER_NS
 from ticketing.server.locks.manager.records import SERIAL_BITS, Waiter
-from ticketing.units import NEVER_NS
 
 
 class Ranks:

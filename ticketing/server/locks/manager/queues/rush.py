@@ -10,10 +10,10 @@ A caller that waits in vain costs its process memory and CPU time, which the hol
 from collections.abc import Sequence
 from typing import Final
 
+from ticketing.common.units import MS, SECOND
 from ticketing.server.locks.manager.queues.crowd import PERIOD_NS, QUEUE_MIN, Crowd
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import ActiveKey, Waiter
-from ticketing.units import MS, SECOND
 
 HEAVY: Final = 1_000
 """A rush begins with this many waiters, and as many arrivals and losses a second. Fewer timeouts slow no sale."""

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.advice import Prose
+from ticketing.common.advice import Prose
 
 _GENERATED = r"(?a)(?<![\w-])(?=[\w-]*[a-z])(?=[\w-]*[A-Z])([\w-]{4})[\w-]{38}[AEIMQUYcgkosw048](?![\w-])"
 """32 random bytes in URL-safe Base64, whose last character has only four bits."""

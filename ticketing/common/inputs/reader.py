@@ -10,11 +10,11 @@ from typing import Any, cast, get_args, get_origin, get_type_hints
 lazy import difflib
 lazy import inspect
 
-from ticketing.advice import Prose, cmd
-from ticketing.inputs.files import parse_toml, read_secret_file, read_text
-from ticketing.inputs.lines import find_lines, line_of
-from ticketing.inputs.problems import ConfigError, Problem, config_error
-from ticketing.inputs.values import parse_duration, trim
+from ticketing.common.advice import Prose, cmd
+from ticketing.common.inputs.files import parse_toml, read_secret_file, read_text
+from ticketing.common.inputs.lines import find_lines, line_of
+from ticketing.common.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.inputs.values import parse_duration, trim
 
 """A `NamedTuple` or a msgspec `Struct`. The client uses only the former, so it does not need msgspec."""
 

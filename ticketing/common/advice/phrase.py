@@ -5,7 +5,7 @@ from typing import Literal, NoReturn
 from weakref import WeakKeyDictionary
 lazy import shlex
 
-from ticketing.advice.selection import NO_SELECTION, Selection
+from ticketing.common.advice.selection import NO_SELECTION, Selection
 
 Target = Literal["admin API", "files", "no cluster", "shell"]
 """What a command acts on, which decides the options that point it at a cluster. `shell` is another program."""

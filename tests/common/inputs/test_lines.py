@@ -1,4 +1,4 @@
-from ticketing.inputs.lines import find_lines, line_of
+from ticketing.common.inputs.lines import find_lines, line_of
 
 TEXT = '''\
 # a comment = 1

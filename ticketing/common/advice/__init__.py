@@ -6,8 +6,8 @@ The message keeps its command until it is printed, and `render` then points the 
 `protocol/reports/remedies.py` has the advice that depends on where the nodes run.
 """
 
-from ticketing.advice import cmd
-from ticketing.advice.phrase import (
+from ticketing.common.advice import cmd
+from ticketing.common.advice.phrase import (
     ERROR,
     HINT,
     NOTE,
@@ -26,7 +26,7 @@ from ticketing.advice.phrase import (
     render,
     screen_of,
 )
-from ticketing.advice.selection import NO_SELECTION, Selection
+from ticketing.common.advice.selection import NO_SELECTION, Selection
 
 __all__ = [
     "ERROR",

@@ -4,7 +4,7 @@ import os
 import shlex
 from pathlib import Path
 
-from ticketing.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.common.inputs.layout import CLIENT_FILE, CLUSTER_FOLDER
 
 
 def cluster_above_hint() -> str:

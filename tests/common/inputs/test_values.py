@@ -1,6 +1,6 @@
 import pytest
 
-from ticketing.inputs.values import parse_duration, parse_node_name, parse_token, token_spellings
+from ticketing.common.inputs.values import parse_duration, parse_node_name, parse_token, token_spellings
 
 
 @pytest.mark.parametrize(

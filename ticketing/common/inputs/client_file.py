@@ -8,16 +8,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.advice import cmd
-from ticketing.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
-from ticketing.inputs.client_models import AdminFile, AdminNodeEntry, ClientFile, PushTable
-from ticketing.inputs.files import read_secret_file
-from ticketing.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
-from ticketing.inputs.problems import ConfigError, Problem
-from ticketing.inputs.reader import TomlFile, read_toml
-from ticketing.inputs.values import parse_token, trim
-from ticketing.paths import exists, is_dir, is_file
-lazy from ticketing.advice.programs import Login
+from ticketing.common.advice import cmd
+from ticketing.common.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
+from ticketing.common.inputs.client_models import AdminFile, AdminNodeEntry, ClientFile, PushTable
+from ticketing.common.inputs.files import read_secret_file
+from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
+from ticketing.common.inputs.problems import ConfigError, Problem
+from ticketing.common.inputs.reader import TomlFile, read_toml
+from ticketing.common.inputs.values import parse_token, trim
+from ticketing.common.paths import exists, is_dir, is_file
+lazy from ticketing.common.advice.programs import Login
 
 TLS_WORDS = ("off", "system-roots", "insecure-skip-verify")
 """Any other `tls` value is the path of a CA file."""

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.advice.cmd import shell
-from ticketing.advice.phrase import Command
+from ticketing.common.advice.cmd import shell
+from ticketing.common.advice.phrase import Command
 
 KUBECTL = "TICKETING_KUBECTL"
 """The variable that holds the kubectl command, such as `kubectl --context prod`."""

@@ -3,9 +3,9 @@ import sys
 
 import pytest
 
-from ticketing.inputs.client_file import read_client_file
-from ticketing.inputs.problems import ConfigError
-from ticketing.inputs.reader import PROBLEMS_MAX, read_toml
+from ticketing.common.inputs.client_file import read_client_file
+from ticketing.common.inputs.problems import ConfigError
+from ticketing.common.inputs.reader import PROBLEMS_MAX, read_toml
 
 OVERSIZED = {
     "arrays": "a = " + "[" * 50_000,

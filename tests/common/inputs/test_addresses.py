@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ticketing.inputs.addresses import (
+from ticketing.common.inputs.addresses import (
     Address,
     address_key,
     canonical_host,

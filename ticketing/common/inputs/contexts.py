@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from ticketing.inputs.client_file import user_folder
-from ticketing.inputs.layout import CONTEXTS_FILE
-from ticketing.inputs.problems import Problem, config_error
-from ticketing.inputs.reader import TomlFile, read_toml
-from ticketing.paths import exists
+from ticketing.common.inputs.client_file import user_folder
+from ticketing.common.inputs.layout import CONTEXTS_FILE
+from ticketing.common.inputs.problems import Problem, config_error
+from ticketing.common.inputs.reader import TomlFile, read_toml
+from ticketing.common.paths import exists
 
 NAME_RULE = "use 1 to 64 letters, digits, dots, hyphens and underscores, and start with a letter or a digit"
 

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 lazy from cryptography.x509 import load_der_x509_certificate
 
-from ticketing.paths import is_file
-from ticketing.protocol.tls_errors import has_expired
+from ticketing.common.paths import is_file
+from ticketing.common.tls_errors import has_expired
 
 _HANDSHAKE_ROUNDS = 3
 """Enough round trips for TLS 1.2 and 1.3."""

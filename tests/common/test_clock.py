@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ticketing import clock
+from ticketing.common import clock
 
 US = 1_000
 MS = 1_000_000

@@ -3,7 +3,7 @@
 A test checks each definition, and each call, against the real parser.
 """
 
-from ticketing.advice.phrase import Command
+from ticketing.common.advice.phrase import Command
 
 CLIENTS = Command("clients", "admin API")
 CLOCK = Command("clock", "admin API")

@@ -5,7 +5,7 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from ticketing.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.inputs.problems import ConfigError, Problem, config_error
 
 FILE_BYTES_MAX = 1 << 20
 """Size limit of a configuration, token, certificate or key file."""

@@ -6,7 +6,7 @@ from pathlib import Path
 def double_installation_warning() -> str:
     """Return the warning for such an environment, or "" if it has only one distribution."""
     # importlib.metadata is too slow to import for every command.
-    site_packages = Path(__file__).parents[2]
+    site_packages = Path(__file__).parents[3]
     if not all(any(site_packages.glob(f"ticketing_{name}-*.dist-info")) for name in ("client", "server")):
         return ""
     return (

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ticketing.inputs.values import trim
+from ticketing.common.inputs.values import trim
 
 ADDRESS_BYTES_MAX = 120
 """Longest address on the client wire."""

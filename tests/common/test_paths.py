@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.source_tree import PROJECT
-from ticketing.paths import exists, is_dir, is_file, is_symlink, lexists
+from ticketing.common.paths import exists, is_dir, is_file, is_symlink, lexists
 
 CHECKS = (exists, lexists, is_file, is_dir, is_symlink)
 
@@ -52,4 +52,4 @@ def test_product_never_uses_the_checks_of_pathlib():
         for node in ast.walk(ast.parse(file.read_bytes()))
         if isinstance(node, ast.Attribute) and node.attr in names
     ]
-    assert not uses, "these hide a permission error; use ticketing.paths"
+    assert not uses, "these hide a permission error; use ticketing.common.paths"

@@ -19,7 +19,7 @@ def stamp_of(root: Path, modules: Iterable[str]) -> str:
 
 def refuse_other_sources() -> None:
     """Raise `ImportError` if this package has compiled modules that were built from other sources."""
-    package = Path(__file__).parent
+    package = Path(__file__).parents[1]
     try:
         stamp = (package / FILE).read_text(encoding="utf-8")
     except FileNotFoundError, NotADirectoryError:  # This is pure Python, perhaps in a zip file.

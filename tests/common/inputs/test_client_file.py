@@ -2,14 +2,14 @@ from pathlib import Path
 
 import pytest
 
-from ticketing.inputs.client_file import (
+from ticketing.common.inputs.client_file import (
     ConnectionFlags,
     find_access,
     find_admin,
     read_admin_file,
     read_client_file,
 )
-from ticketing.inputs.problems import ConfigError
+from ticketing.common.inputs.problems import ConfigError
 
 CLIENT = 'addrs = ["10.0.0.1:5225"]\ntoken = "from-the-file"\n'
 ADMIN = 'token = "an-admin"\n[[nodes]]\nname = "node-1"\nadmin = "10.0.0.1:7225"\n'

@@ -1,0 +1,1 @@
+"""The basics that all parts share: clocks, files, units, TLS, input parsers and advice."""
