@@ -14,7 +14,7 @@ SCRIPT = """
 import sys
 import {module}
 heavy = {{"typer", "rich", "textual", "aiohttp", "cryptography", "msgspec", "uvloop", "tomli_w"}}
-packages = {{"server", "node", "raft", "locks", "config", "cli", "tui"}}
+packages = {{"server", "operate", "cli", "tui", "gateway"}}
 loaded = {{name.split(".")[0] for name in sys.modules}}
 print(sorted(heavy & loaded), sorted(name for name in sys.modules if name.startswith("ticketing.")
       and name.split(".")[1] in packages))

@@ -69,12 +69,12 @@ _COMPUTING = (
 """These need only processor time. They count as `costly`, so their clock stands still while they wait for it."""
 
 _VIRTUAL = (
-    "locks/",
-    "node/",
     "operate/membership/",
     "operate/settings/",
     "protocol/",
-    "raft/",
+    "server/locks/",
+    "server/node/",
+    "server/raft/",
     "sim/",
     *_COMPUTING,
 )

@@ -1,1 +1,1 @@
-"""What an operator does to a cluster. Nothing here parses a command line."""
+"""What the commands do to a cluster, and the parts that they do it with. Nothing here parses a command line."""

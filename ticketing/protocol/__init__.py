@@ -1,1 +1,4 @@
-"""The client wire protocol, without I/O. Server and client share it, so it uses only the standard library."""
+"""What the parts say to each other, without I/O: the clients' frames and handshake, and the admin API's `reports`.
+
+The client library imports the modules of this folder, so only `reports` may use more than the standard library.
+"""

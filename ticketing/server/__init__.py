@@ -1,1 +1,1 @@
-"""The asyncio shell around one node: listeners, TLS, peer links, the admin API and files."""
+"""A node: `raft`, `locks` and `node` without I/O, and beside them the `shell`, the `history` and the `admin` API."""

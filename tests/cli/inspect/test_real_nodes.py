@@ -83,7 +83,7 @@ async def test_without_a_leader_answers_say_that_they_may_be_stale(cluster):
 
 
 async def test_a_pipe_gets_whole_lists_and_an_export_has_every_held_lock(cluster, monkeypatch, tmp_path):
-    for module in ("reports.models", "admin.leader", "cli.commands.locks.options"):
+    for module in ("protocol.reports.models", "operate.api_client.leader", "cli.commands.locks.options"):
         monkeypatch.setattr(f"ticketing.{module}.PAGE_MAX", 2)
     for module in ("history", "scans"):
         monkeypatch.setattr(f"ticketing.server.node.management.{module}.SLICE", 4)

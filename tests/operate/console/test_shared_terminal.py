@@ -196,7 +196,8 @@ def test_watch_redraws_at_once_when_the_window_is_resized():
 def test_ps_lists_the_same_processes_as_proc():
     if not shutil.which("ps"):
         missing("ps")
-    code = "from ticketing.operate.console.ownership import *; p = parents_from_ps(1); print(len(p), p == parents_from_proc())"
+    code = "from ticketing.operate.console.ownership import *;"
+    code += "p = parents_from_ps(1); print(len(p), p == parents_from_proc())"
     with window() as terminal:
         terminal.press("sleep 60 & " + shlex.join([sys.executable, "-c", code]), "Enter")
         terminal.drawn("3 True")

@@ -219,12 +219,12 @@ class Site:
                 lambda old, new: self._step(f"move {old.name.lstrip('.')[:6]}", rename(old, new)),
             )
             for name, fake in {
-                "admin.client.Trust": lambda _: SimpleNamespace(context=None),
-                "admin.client.AdminClient.call_all": _call_all,
-                "admin.client.run_blocking": _run_blocking,
-                "admin.leader.run_blocking": _run_blocking,
-                "admin.leader.asyncio": SimpleNamespace(sleep=self._sleep_async),
-                "admin.leader.time": clock,
+                "operate.api_client.client.Trust": lambda _: SimpleNamespace(context=None),
+                "operate.api_client.client.AdminClient.call_all": _call_all,
+                "operate.api_client.client.run_blocking": _run_blocking,
+                "operate.api_client.leader.run_blocking": _run_blocking,
+                "operate.api_client.leader.asyncio": SimpleNamespace(sleep=self._sleep_async),
+                "operate.api_client.leader.time": clock,
                 "operate.membership.driver.time": clock,
                 "operate.membership.form.time": clock,
                 "operate.membership.observe.clock_generation": lambda _statuses: self.clock_generation,
@@ -233,9 +233,9 @@ class Site:
                 "operate.remote.ssh.inspect": self._inspect,
                 "operate.remote.ssh.read": self._read,
                 "operate.remote.ssh.write": self._push,
-                "config.edit.write_atomically": self._write,
-                "config.directory.journal.write_atomically": self._write,
-                "config.replacement.write_secret": _write_quietly,
+                "operate.config.edit.write_atomically": self._write,
+                "operate.config.directory.journal.write_atomically": self._write,
+                "operate.config.replacement.write_secret": _write_quietly,
                 **_CACHED,
             }.items():
                 patch.setattr(f"ticketing.{name}", fake)
@@ -418,11 +418,15 @@ def _imported_by_name():
 
 # The commands read the same few files thousands of times.
 _CACHED = {
-    "inputs.reader.find_lines": functools.cache(find_lines),
+    "common.inputs.reader.find_lines": functools.cache(find_lines),
     "server.admin.messages.asyncio": SimpleNamespace(timeout=_no_timeout),
-    "config.check.check_certificate": _cached(
+    "operate.config.check.check_certificate": _cached(
         check.check_certificate, lambda node: (node.spec, node.tls.certificate.read_bytes())
     ),
-    "config.node_list.edited": _cached(edit.edited, lambda path, values: (path.read_bytes(), repr(values))),
-    "config.replacement.edited": _cached(edit.edited, lambda path, values: (path.read_bytes(), repr(values))),
+    "operate.config.node_list.edited": _cached(
+        edit.edited, lambda path, values: (path.read_bytes(), repr(values))
+    ),
+    "operate.config.replacement.edited": _cached(
+        edit.edited, lambda path, values: (path.read_bytes(), repr(values))
+    ),
 }

@@ -47,9 +47,7 @@ def test_the_reference_lists_the_audit_actions():
 
 
 def test_the_reference_lists_the_log_events():
-    sources = [
-        path for name in ("node", "server", "gateway") for path in PROJECT.glob(f"ticketing/{name}/**/*.py")
-    ]
+    sources = [path for name in ("server", "gateway") for path in PROJECT.glob(f"ticketing/{name}/**/*.py")]
     ids = (call.args[1] for call in calls(sources, {"log", "_log", "http_log"}) if len(call.args) > 1)
     logged = {event.value for event in ids if isinstance(event, ast.Constant)}
     text = page("reference/log-events.md")

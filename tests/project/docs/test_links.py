@@ -59,7 +59,9 @@ def test_the_functions_on_the_path_of_one_acquire():
     assert len(rows) == 9
     assert [name for name, file in rows if not defines(PROJECT / "ticketing" / file, name)] == []
     others = set(re.findall(r"`([A-Z][\w.]+)`", section)) - {name for name, _ in rows}
-    sources = [file for part in ("node", "locks") for file in (PROJECT / "ticketing" / part).rglob("*.py")]
+    sources = [
+        file for part in ("node", "locks") for file in (PROJECT / "ticketing/server" / part).rglob("*.py")
+    ]
     assert [name for name in others if not any(defines(file, name) for file in sources)] == []
 
 

@@ -18,7 +18,7 @@ from ticketing.server.shell.log_text import _TEMPLATES, describe
 
 def log_calls():
     """Yield the level, the id and the field names of each call in the source. An id that is computed is None."""
-    for package in ("node", "server", "gateway"):
+    for package in ("server", "gateway"):
         for path in (Path(ticketing.__file__).parent / package).rglob("*.py"):
             for call in ast.walk(ast.parse(path.read_text())):
                 name = isinstance(call, ast.Call) and getattr(call.func, "attr", getattr(call.func, "id", ""))

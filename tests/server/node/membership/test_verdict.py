@@ -1,4 +1,4 @@
-"""The prediction itself. `tests/server/node/management/test_redundancy.py` and `tests/sim/verdict.py` test it on whole nodes."""
+"""The prediction itself. `management/test_redundancy.py` and `tests/sim/verdict.py` test it on whole nodes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Give changed credentials a new revision; see `ticketing.operate.config.revision`. Callers hold the directory's lock."""
+"""Give changed credentials a new revision; see `config/revision.py`. Callers hold the directory's lock."""
 
 import secrets
 import time
