@@ -469,7 +469,7 @@ def test_query_bug_is_not_fatal_but_command_bug_is() -> None:
 def test_startup_imports_no_heavy_packages() -> None:
     code = (
         "import sys, ticketing.server.run;"
-        "sys.exit(', '.join({'aiohttp', 'cryptography', 'typer'} & set(sys.modules)) or 0)"
+        "sys.exit(', '.join({'aiohttp', 'cryptography', 'sqlite3', 'typer'} & set(sys.modules)) or 0)"
     )
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
     subprocess.run([sys.executable, "-c", code], check=True, env=environment)

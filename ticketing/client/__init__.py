@@ -20,7 +20,6 @@ from ticketing.client.errors import (
     Unavailable,
     Unsupported,
 )
-from ticketing.client.fake_ticket import FakeTicket
 from ticketing.client.key_state import Holder, KeyState
 from ticketing.client.lock import Lock
 from ticketing.client.mutex import Mutex
@@ -29,6 +28,7 @@ from ticketing.client.options.keys import key_of
 from ticketing.client.system.name_conflict import check_name_conflict
 from ticketing.client.telemetry import Counters, Event, EventKind
 from ticketing.client.ticket import Lost, Ticket
+lazy from ticketing.client.fake_ticket import FakeTicket
 
 __all__ = [
     "AccessDenied",

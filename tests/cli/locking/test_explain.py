@@ -1,8 +1,8 @@
 """What the admin API adds to a failed lock request."""
 
 import json
-import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,7 +24,8 @@ def test_the_diagnosis_is_skipped_without_the_right_file_or_packages(fake_admin,
     assert with_diagnosis(failure, access()) is not failure
     assert with_diagnosis(failure, access(addrs=["other:1"])) is failure
     with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "ticketing.operate.api_client.client", None)
+        missing = Mock(side_effect=ModuleNotFoundError("No module named 'msgspec'"))
+        patch.setattr("ticketing.cli.locking.explain.fetch_statuses", missing)
         assert with_diagnosis(failure, access()) is failure
     Path("admin.toml").write_text("nonsense")
     assert with_diagnosis(failure, access()) is failure

@@ -2,9 +2,9 @@
 
 import asyncio
 import sqlite3
-import sys
 import threading
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -258,7 +258,8 @@ async def test_writes_continue_during_a_long_search(tmp_path, monkeypatch):
 async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch, fault):
     monkeypatch.setattr(worker, "WRITE_S", 0.01)
     if fault == "no SQLite":
-        monkeypatch.setitem(sys.modules, "ticketing.server.history.database", None)
+        missing = Mock(side_effect=ModuleNotFoundError("No module named '_sqlite3'"))
+        monkeypatch.setattr("ticketing.server.history.store.HistoryDatabase", missing)
     else:
         (tmp_path / FOLDER).touch()
     async with standalone(tmp_path) as server:
