@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
@@ -53,9 +54,18 @@ def set_free(monkeypatch, free):
     monkeypatch.setattr(store_module.shutil, "disk_usage", lambda _path: SimpleNamespace(free=free))
 
 
+_NAMES_UP_TO_2_0 = {
+    "ticketing.server.locks": "ticketing.locks",
+    "ticketing.server.node.management": "ticketing.node.admin",
+    "ticketing.server.shell.settings": "ticketing.server.settings",
+}
+
+
 def run_in(program, module, argument):
-    """Run a module of these tests with another version of the package."""
+    """Run a module of these tests with an earlier release of the package."""
+    source = Path(module.__file__).read_text()
+    if (program / "ticketing/locks").exists():
+        for name, old_name in _NAMES_UP_TO_2_0.items():
+            source = source.replace(name, old_name)
     environment = os.environ | {"PYTHONPATH": str(program), "PYTHONSAFEPATH": "1"}
-    return subprocess.check_output(
-        [sys.executable, module.__file__, argument], env=environment, timeout=1_200
-    )
+    return subprocess.check_output([sys.executable, "-c", source, argument], env=environment, timeout=1_200)
