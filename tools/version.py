@@ -10,6 +10,9 @@ VERSION = r"\d+\.\d+\.\d+"
 _MAVEN = r"<artifactId>ticketing-\w+</artifactId>\s*<version>"
 _STATUS_ROW = r"^● node-\d .* "
 PLACES = {
+    # An old Python cannot parse the package, and must still get as far as pip's check of `requires-python`.
+    "pyproject.toml": r'^version = "',
+    "clients/python/pyproject.toml": r'^version = "',
     "clients/rust/Cargo.*": r'name = "ticketing"\nversion = "',
     "tests/libraries/rust/shop/Cargo.lock": r'name = "ticketing"\nversion = "',
     "clients/typescript/package*.json": r'"name": "ticketing-client",\s*"version": "',
