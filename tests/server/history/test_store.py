@@ -1,14 +1,15 @@
 """The history on disk: its bounds, and that none of its faults reaches locks or the saved state."""
 
 import asyncio
+import os
 import sqlite3
 import threading
 from contextlib import closing
-from unittest.mock import Mock
 
 import pytest
 
 from tests.server.history.grants import at, found, set_free, write
+from tests.support.cluster import run_ticketing
 from tests.support.raw_http import request, request_raw
 from tests.support.standalone import standalone
 from tests.support.waiting import until
@@ -254,14 +255,9 @@ async def test_writes_continue_during_a_long_search(tmp_path, monkeypatch):
         assert (await search)["gaps"] == []
 
 
-@pytest.mark.parametrize("fault", ["a file in its place", "no SQLite"])
-async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch, fault):
+async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch):
     monkeypatch.setattr(worker, "WRITE_S", 0.01)
-    if fault == "no SQLite":
-        missing = Mock(side_effect=ModuleNotFoundError("No module named '_sqlite3'"))
-        monkeypatch.setattr("ticketing.server.history.store.HistoryDatabase", missing)
-    else:
-        (tmp_path / FOLDER).touch()
+    (tmp_path / FOLDER).touch()
     async with standalone(tmp_path) as server:
         await server.hold("k")
         assert FILE in (await server.get("/v1/history"))["fault"]
@@ -269,6 +265,19 @@ async def test_node_serves_without_a_usable_history(tmp_path, monkeypatch, fault
         health = cluster_health([Reply("node-1", server.admin, await server.get("/v1/status"))])
         assert [each.level for each in health.findings if each.code == "history_failed"] == ["notice"]
         assert b"ticketing_history_fault 1" in (await request_raw(server.admin, "GET", "/metrics"))[-1]
+
+
+@pytest.mark.process
+async def test_node_serves_on_a_python_without_sqlite(make_cluster, tmp_path):
+    (tmp_path / "sqlite3.py").write_text("import _absent_sqlite3")
+    cluster = make_cluster(1)
+    (node,) = cluster.nodes
+    node.program = f"{tmp_path}{os.pathsep}{node.program}"
+    cluster.start()
+    await cluster.wait_healthy(60)
+    assert run_ticketing("acquire", "k", "--wait", "30", folder=cluster.folder).status == 0
+    await node.logged("Cannot keep the history")
+    assert not (node.folder / "state" / FOLDER / FILE).exists()
 
 
 @pytest.mark.costly
