@@ -17,7 +17,7 @@ from ticketing.gateway.settings import GatewayLimits
 from ticketing.protocol.handshake import build_banner, parse_banner
 
 JSON = {"Content-Type": "application/json"}
-MEMBER = parse_banner(b"TICKETING/1+x+w+r+i+m+f+d=1.0123456789abcdef " + b"n" * 16)
+MEMBER = parse_banner(b"TICKETING/1+x+w+r+i+m+f+c+d=1.0123456789abcdef " + b"n" * 16)
 FUTURE = MEMBER._replace(domain=f"{1 << 60}.0123456789abcdef", first_token=None)
 
 
