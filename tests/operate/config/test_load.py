@@ -299,6 +299,7 @@ def test_a_file_with_legacy_resend_loads_and_warns_only_if_it_is_on(tmp_path):
         load(tmp_path, replaced("[node]", f"[node]\nlegacy_resend = {value}")) for value in ("false", "true")
     )
     assert off.settings.node == on.settings.node == without.settings.node
+    assert on.settings.fixed == without.settings.fixed, "removing the key would ask for a restart"
     assert off.warnings == ()
     (warning,) = on.warnings
     assert "node.legacy_resend" in str(warning)

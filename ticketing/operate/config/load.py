@@ -44,6 +44,7 @@ _RELOADED = (
     "cluster.generation",
     "cluster.cluster_version",
     "node.refuse_legacy_clients",
+    "node.legacy_resend",  # It has no effect, so its removal needs no restart.
 )
 """The keys that `Service.reload` applies."""
 _LEVELS = ("debug", "info", "warning", "error")
