@@ -27,6 +27,16 @@ with freezegun.freeze_time(sys.argv[1]), TemporaryNode() as node:
         print(extended.wait(30))
     print(broker.drain_sync(30))
 """
+EARLIER_PATCHES = """
+import sys, freezegun, ticketing
+from unittest import mock
+
+with freezegun.freeze_time("2020-01-01"):
+    print("ticketing.client" in sys.modules)
+with mock.patch("ticketing.client.TicketBroker"):
+    ticketing.TicketBroker()
+print(isinstance(ticketing.TicketBroker, mock.Mock))
+"""
 TRUSTSTORE = """
 import pathlib, sys, truststore
 truststore.inject_into_ssl()
@@ -61,3 +71,8 @@ def test_truststore_adds_no_system_root_to_a_named_ca(tmp_path_factory, monkeypa
     server = ThreadedServer(server_context(own))
     request.addfinalizer(server.stop)
     assert words(TRUSTSTORE, server.address, own, other) == ["trusted", "trusted", "refused", "refused"]
+
+
+def test_an_earlier_tests_freeze_or_mock_leaves_no_trace_in_the_package():
+    """A library that is first imported under a freeze keeps the frozen clock, and its later calls hang."""
+    assert words(EARLIER_PATCHES) == ["False", "False"]
