@@ -297,7 +297,7 @@ def test_conversion_that_an_earlier_release_began_ends_whole(
     if grows:
         old_version(folder, first=upgrade + writes - 1)
     # Only 1.10 keeps the old file after it has converted the last span.
-    unfinished = grows or writes < SPANS
+    unfinished = grows or writes + 1 < SPANS  # The write of the second before `upgrade` converts a span too.
     assert (folder / FOLDER / OLD_FILE).exists() == (unfinished or converting_version == "1.10.0")
     (again,) = converted(folder)
     assert (again["export"]["grants"], again["events"]) == (whole["export"]["grants"], whole["events"])
