@@ -6,9 +6,11 @@ _OLDEST = (2, 0)
 OLDEST = ".".join(map(str, _OLDEST))
 
 UNFINISHED = 1
-"""The cluster version of a cluster that refuses weights. A `node.toml` without the key has this version."""
-FINISHED = 2
-"""The cluster version that allows weights. `init` and `finish-upgrade` set it."""
+"""The cluster version of a `node.toml` without the key."""
+WEIGHTS = 2
+"""The cluster version that allows weights. It is the highest one that 2.0 supports."""
+FINISHED = 3
+"""The highest cluster version that this release supports. `init` and `finish-upgrade` set it."""
 
 
 def is_too_old(version: str) -> bool:

@@ -15,7 +15,7 @@ from ticketing.common.inputs.files import read_secret_file
 from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.common.inputs.problems import ConfigError, Problem
 from ticketing.common.inputs.reader import TomlFile, read_toml
-from ticketing.common.inputs.values import parse_token, trim
+from ticketing.common.inputs.values import cluster_id_problem, parse_token, trim
 from ticketing.common.paths import exists, is_dir, is_file
 lazy from ticketing.common.advice.programs import Login
 
@@ -49,6 +49,8 @@ class Access(NamedTuple):
     """The flags that these settings were found with, so that they can be read again."""
     node_file: Path | None = None
     """The `node.toml` that was read instead of a `client.toml`."""
+    cluster_id: str = ""
+    """The ID in the file that supplied `addrs`, or an empty string."""
 
     @property
     def token_from(self) -> str:
@@ -72,6 +74,7 @@ class AdminSettings(NamedTuple):
     warnings: tuple[Problem, ...] = ()
     entries: tuple[AdminNodeEntry, ...] = ()
     push: PushTable = PushTable()
+    cluster_id: str = ""
 
     @property
     def logins(self) -> dict[str, str]:
@@ -122,6 +125,7 @@ def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Pa
         written.warnings,
         sources,
         flags,
+        cluster_id="" if addrs else written.cluster_id,
     )
 
 
@@ -154,8 +158,9 @@ def read_client_file(path: Path) -> Access:
     ]
     token = _file_token(file, model.token, model.token_file)
     tls = _file_tls(file, model.tls)
+    cluster_id = checked_cluster_id(file, "cluster_id", model.cluster_id)
     file.raise_if_invalid()
-    return Access(tuple(dict.fromkeys(addrs)), token, tls, path, tuple(file.warnings))
+    return Access(tuple(dict.fromkeys(addrs)), token, tls, path, tuple(file.warnings), cluster_id=cluster_id)
 
 
 def find_admin(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> AdminSettings:
@@ -206,10 +211,18 @@ def read_admin_file(path: Path) -> AdminSettings:
     ]
     token = _file_token(file, model.token, model.token_file)
     tls = _file_tls(file, model.tls)
+    cluster_id = checked_cluster_id(file, "cluster_id", model.cluster_id)
     file.raise_if_invalid()
     return AdminSettings(
-        tuple(nodes), parse_token(token), tls, path, tuple(file.warnings), model.nodes, model.push
+        tuple(nodes), parse_token(token), tls, path, tuple(file.warnings), model.nodes, model.push, cluster_id
     )
+
+
+def checked_cluster_id(file: TomlFile, key: str, value: str | None) -> str:
+    """Return a file's cluster ID, or an empty string if it has none. An invalid one becomes a problem of the file."""
+    if value is not None and (problem := cluster_id_problem(value)):
+        file.problem(key, f"{problem}; copy the ID from `ticketing status`")
+    return value or ""
 
 
 def user_folder(environment: Mapping[str, str]) -> Path | None:

@@ -14,6 +14,8 @@ class ClientFile(NamedTuple):
     """File that holds the client token, instead of `token`."""
     tls: str = "off"
     """`off`, `system-roots`, `insecure-skip-verify` or a CA file."""
+    cluster_id: str | None = None
+    """The cluster's ID. With it, a program uses no node of another cluster."""
 
 
 class AdminNodeEntry(NamedTuple):
@@ -51,4 +53,6 @@ class AdminFile(NamedTuple):
     """File that holds the admin token, instead of `token`."""
     tls: str = "off"
     """As in `client.toml`."""
+    cluster_id: str | None = None
+    """The cluster's ID. With it, a command uses no node of another cluster."""
     push: PushTable = PushTable()

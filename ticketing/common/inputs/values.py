@@ -14,6 +14,7 @@ _UNIT_MS = {
     **dict.fromkeys(("d", "day", "days"), 86_400_000),
 }
 _DURATION_PART = r"([0-9]{1,15}(?:\.[0-9]+)?|\.[0-9]+)\s*([a-z]+)\s*"
+CLUSTER_ID_DIGITS = 12
 
 
 def trim(text: str) -> str:
@@ -72,3 +73,10 @@ def parse_cluster_name(text: str) -> str:
     if not re.fullmatch(r"[\w.-]{0,32}", text):
         raise ValueError("must be at most 32 letters, digits, dots, hyphens or underscores, such as prod-eu")
     return text
+
+
+def cluster_id_problem(text: str) -> str | None:
+    """Return a message that says why `text` is not a cluster ID, or None if it is one."""
+    if len(text) != CLUSTER_ID_DIGITS or text.strip("0123456789abcdef"):
+        return f"a cluster ID must have {CLUSTER_ID_DIGITS} lower-case hexadecimal digits"
+    return None

@@ -8,6 +8,7 @@ import msgspec
 from ticketing import __version__
 from ticketing.common.advice import Prose
 from ticketing.common.inputs.addresses import is_loopback, parse_address, parse_destination
+from ticketing.common.inputs.client_file import checked_cluster_id
 from ticketing.common.inputs.files import parse_toml, read_bytes, read_text, reason
 from ticketing.common.inputs.layout import NODE_FILE
 from ticketing.common.inputs.problems import ConfigError, Problem
@@ -43,6 +44,7 @@ _RELOADED = (
     "cluster.nodes",
     "cluster.generation",
     "cluster.cluster_version",
+    "cluster.cluster_id",
     "node.refuse_legacy_clients",
     "node.legacy_resend",  # It has no effect, so its removal needs no restart.
 )
@@ -140,6 +142,7 @@ def load_node(
     _check_clock(file, model)
     if model.cluster.recover_with == "majority" and not model.cluster.auto_recover:
         file.problem("cluster.recover_with", "needs automatic recovery; also set auto_recover = true")
+    cluster_id = checked_cluster_id(file, "cluster.cluster_id", model.cluster.cluster_id)
     file.raise_if_invalid()
     raft = model.raft
     node = NodeSettings(
@@ -164,6 +167,7 @@ def load_node(
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,
         version=__version__,
         cluster_version=model.cluster.cluster_version,
+        cluster_id=cluster_id,
         admin_secrets=(*admin_tokens, *(secret for secret, _ in rights_by_secret(named, READ_ONLY))),
         token_revision=read_revision(stored)[0],
     )

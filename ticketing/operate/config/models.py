@@ -70,7 +70,9 @@ class ClusterTable(msgspec.Struct, frozen=True, kw_only=True):
     recover_with: str = RECOVER_WITH_DEFAULT
     """Which nodes `auto_recover` needs: `all` or a `majority`."""
     cluster_version: Annotated[int, msgspec.Meta(ge=UNFINISHED, le=FINISHED)] = UNFINISHED
-    """Set by `init` and `finish-upgrade`. With 2, the cluster allows weights."""
+    """Set by `init` and `finish-upgrade`. Each version allows [more features](versions.md#the-cluster-version)."""
+    cluster_id: str | None = None
+    """Set by `init` and `finish-upgrade`. It tells this cluster's nodes and files from those of any other."""
 
 
 class NodeTable(msgspec.Struct, frozen=True, kw_only=True):

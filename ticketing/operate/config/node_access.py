@@ -9,12 +9,16 @@ def access_from_node(loaded: LoadedNode) -> tuple[Access, AdminSettings]:
     settings, nodes = loaded.settings, loaded.settings.node.places
     tls = "off" if settings.tls is None else str(settings.tls.ca)
     token = settings.node.client_tokens[0] if settings.node.client_tokens else ""
-    addrs = tuple(node.client for node in nodes)
+    addrs, cluster_id = tuple(node.client for node in nodes), settings.node.cluster_id
     sources = tuple((key, str(loaded.file)) for key in ("addrs", "token", "tls"))
     return (
-        Access(addrs, token, tls, None, sources=sources, node_file=loaded.file),
+        Access(addrs, token, tls, None, sources=sources, node_file=loaded.file, cluster_id=cluster_id),
         AdminSettings(
-            tuple((node.name, node.admin) for node in nodes), settings.admin_token, tls, loaded.file
+            tuple((node.name, node.admin) for node in nodes),
+            settings.admin_token,
+            tls,
+            loaded.file,
+            cluster_id=cluster_id,
         ),
     )
 

@@ -477,6 +477,9 @@ class NodeStatus(Model, frozen=True):
     """The cluster version in force in this node. From 2 on, the cluster allows weights."""
     configured_cluster_version: Count = 0
     """The one in its `node.toml`. It is lower if the node has learnt the version from a peer or its saved state."""
+    supported_cluster_version: Count = 0
+    """The highest cluster version that the node's release supports. A node of 2.0 does not state it."""
+    cluster_id: str | None = None
     standalone: bool = False
     node_id: str | None = None
     incarnation: str | None = None
@@ -683,6 +686,8 @@ class Client(Model, frozen=True):
     """0 for a client that has disconnected and still holds locks."""
     locks: Count = 0
     waiting: Count = 0
+    learns_members: bool = False
+    """Each of its sessions has asked for the nodes' addresses. A client uses them only with verified TLS."""
 
     @property
     def address(self) -> str:

@@ -109,6 +109,7 @@ class Node:
         self.peers = peers = Peers(shell, settings.peer_secrets, self._rng)
         self.node_lists = NodeLists(local, shell, peers)
         self.node_lists.on_changed = self._nodes_changed
+        clients.set_members(local.settings.places)
         self.clock = clock = ClockGate(settings.delta_ns)
         self.checksums = Checksums()
         self.snapshots = snapshots = SnapshotManager(
@@ -479,6 +480,7 @@ class Node:
             self.shutdown.exit(REMOVED, self.local.retirement)
             return
         self.rejoin.start_over()
+        self.clients.set_members(self.local.settings.places)
         self.addresses.set_targets()
         self.bootstrap.nodes_changed(now_ns)
 

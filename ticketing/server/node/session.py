@@ -18,6 +18,7 @@ class ClientSession(ManagerSession):
         "first_probed_ns",
         "handshake",
         "io",
+        "learns_members",
         "legacy",
         "opened_ns",
         "probed_ns",
@@ -41,6 +42,8 @@ class ClientSession(ManagerSession):
         self.reads_denied = False
         """The client is known to understand `D`, because it has sent `W`."""
         self.was_denied = False
+        self.learns_members = False
+        """The client has sent `O`, so it gets each new list of members."""
         self.closing = b""
         """The final frame, if the session is queued for closing. Its requests are no longer served."""
         self.decoder = RequestDecoder()

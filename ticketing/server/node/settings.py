@@ -185,6 +185,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     cluster_version: int = FINISHED
     """The value in `node.toml`, whose default is `UNFINISHED`. `LocalProcess` has the version in force."""
+    cluster_id: str = ""
+    """The ID in `node.toml`, or "". design/identity.md has the rules."""
     admin_secrets: tuple[str, ...] = ()
     """Every admin token, also the read-only ones, so that nodes can compare their tokens."""
     token_revision: int = 0

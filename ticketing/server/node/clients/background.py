@@ -1,4 +1,4 @@
-"""Work that visits many sessions, in slices: closing, leader announcements, probes and keep-alives."""
+"""Work that visits many sessions, in slices: closing, announcements, probes and keep-alives."""
 
 from collections import OrderedDict, deque
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ SCAN_NS = SECOND // 2
 SCAN_SLICE = 200
 """Sessions that the scan visits per iteration. Each can cost a write, and a close if that fails."""
 ANNOUNCE_SLICE = 500
-"""Sessions notified of a new leader, or probed, per iteration. Each costs one write."""
+"""Sessions that get an announcement, or a probe, per iteration. Each costs one write."""
 CLOSE_SLICE = 200
 """Sessions closed per iteration after a change to their token."""
 
@@ -35,6 +35,17 @@ class _Source:
     def __init__(self) -> None:
         self.sessions: dict[ClientSession, None] = {}
         self.probed_ns: int | None = None
+
+
+class _Announcement:
+    """One frame on its way to many sessions."""
+
+    __slots__ = ("frame", "sessions")
+
+    def __init__(self, frame: bytes, sessions: list[ClientSession]) -> None:
+        self.frame = frame
+        self.sessions = sessions[::-1]
+        """The sessions that have yet to get the frame, the next one last."""
 
 
 class BackgroundWork:
@@ -53,9 +64,8 @@ class BackgroundWork:
         self._closing: deque[ClientSession] = deque()
         self._scan: deque[ClientSession] = deque()
         self._scan_left = 0
-        self._announcement = b""
-        self._announcing: list[ClientSession] = []
-        """The sessions that have yet to get the announcement, the next one last."""
+        self._leader = _Announcement(b"", [])
+        self._members = _Announcement(b"", [])
         self._probing: deque[Iterator[ClientSession]] = deque()
         """Sessions to probe, grouped by a host that may be down. A host is added at most once in 3 s."""
         self._to_answer: OrderedDict[ClientSession, None] = OrderedDict()
@@ -65,7 +75,8 @@ class BackgroundWork:
         """Run one slice of each kind of work. Return whether more remains."""
         self.pending = (
             self._run_closing()
-            | self._run_announcement()
+            | self._run_announcement(self._leader)
+            | self._run_announcement(self._members)
             | self._run_probes(now_ns)
             | self._run_liveness_probes(now_ns)
             | self._run_scan(now_ns)
@@ -108,22 +119,28 @@ class BackgroundWork:
                 self._sessions.end(session, session.closing)
         return bool(self._closing)
 
-    # --- leader announcements
+    # --- announcements
 
     def announce(self, address: str | None) -> None:
         """Start sending a leader's address to all sessions. This replaces an unfinished announcement."""
-        self._announcing = []
-        if address is not None:
-            self._announcement = frames.encode_leader(address)
-            self._announcing = list(self._sessions.ready)[::-1]
+        if address is None:
+            self._leader.sessions.clear()
+        else:
+            self._leader = _Announcement(frames.encode_leader(address), list(self._sessions.ready))
             self.pending = True
 
-    def _run_announcement(self) -> bool:
-        for _ in range(min(ANNOUNCE_SLICE, len(self._announcing))):
-            session = self._announcing.pop()
+    def announce_members(self, frame: bytes) -> None:
+        """Start sending a list of members to the sessions that have asked. This replaces an unfinished announcement."""
+        self._members = _Announcement(frame, [each for each in self._sessions.ready if each.learns_members])
+        self.pending |= bool(self._members.sessions)
+
+    def _run_announcement(self, announcement: _Announcement) -> bool:
+        sessions = announcement.sessions
+        for _ in range(min(ANNOUNCE_SLICE, len(sessions))):
+            session = sessions.pop()
             if not session.ended:
-                self._output.append(session, self._announcement)
-        return bool(self._announcing)
+                self._output.append(session, announcement.frame)
+        return bool(sessions)
 
     # --- keep-alives and probes
 

@@ -21,7 +21,7 @@ from ticketing.server.node.clients.requests import LeaseCover, Requests, State
 from ticketing.server.node.clients.sessions import SessionTable
 from ticketing.server.node.clients.token_sync import TokenSync
 from ticketing.server.node.session import ClientSession
-from ticketing.server.node.settings import NodeSettings
+from ticketing.server.node.settings import NodeSettings, NodeSpec
 from ticketing.server.node.shell import Shell
 
 ELECTION_NS = 2 * SECOND
@@ -83,6 +83,13 @@ class Clients:
             self._presence.restart(now_ns)
             self.sliced.announce(address)
 
+    def set_members(self, nodes: tuple[NodeSpec, ...]) -> None:
+        """Record the node list, and start sending its client addresses to the sessions that have asked for them."""
+        frame = frames.encode_members([node.client for node in nodes])
+        if frame != self.requests.members:
+            self.requests.members = frame
+            self.sliced.announce_members(frame)
+
     def set_domain(self, domain: str | None) -> None:
         """Change the domain. Close sessions whose banner named another, because their tickets are not valid here."""
         self._domain = domain
@@ -136,6 +143,7 @@ class Clients:
                 queue_full=True,
                 weights=True,
                 standalone=self._settings.standalone,
+                cluster_id=self._settings.cluster_id,
                 domain=self._domain,
                 node_address=self._address,
                 leaderless=self._domain is not None

@@ -79,6 +79,8 @@ class Requests:
         """The client address of the serving leader, if known."""
         self.redirect_address: str | None = None
         """The leader's client address for `M` redirects, even if it is not serving yet."""
+        self.members = b""
+        """The reply to `O`."""
 
     # --- state changes
 
@@ -165,7 +167,7 @@ class Requests:
                 version, token = wait, lease
                 manager.inspect(session, ident, key, version, token, now_ns)
             else:
-                _introduce(session, op, key)
+                self._introduce(session, op, key)
 
     def _wait_for_disk(self, session: ClientSession, requests: list[Request], read_ns: int) -> None:
         """Defer these requests until one write has finished. Later acquires wait too, which keeps their order."""
@@ -207,8 +209,8 @@ class Requests:
         for request in requests:
             if session.ended:
                 return
-            if request[0] in (frames.HELLO, frames.READS_QUEUE_FULL):
-                _introduce(session, request[0], request[4])
+            if request[0] in (frames.HELLO, frames.READS_QUEUE_FULL, frames.MEMBERS):
+                self._introduce(session, request[0], request[4])
             elif request[0] == frames.W and not request[3]:
                 _sample_clock(session, request[4], now_ns)
             elif self.state is State.NOT_MEMBER:
@@ -253,13 +255,15 @@ class Requests:
             session, frames.encode_moved(leader) if leader is not None else frames.encode_error("no_leader")
         )
 
-
-def _introduce(session: ClientSession, op: int, text: bytes) -> None:
-    """Record what a client says about itself with `H` or `F`."""
-    if op == frames.HELLO:
-        session.name = _display_name(text)
-    else:
-        session.reads_queue_full = True
+    def _introduce(self, session: ClientSession, op: int, text: bytes) -> None:
+        """Record what a client says about itself with `H`, `F` or `O`."""
+        if op == frames.HELLO:
+            session.name = _display_name(text)
+        elif op == frames.READS_QUEUE_FULL:
+            session.reads_queue_full = True
+        elif not session.learns_members:  # A repeat gets no reply, so that two bytes cannot cost hundreds.
+            session.learns_members = True
+            self._output.append(session, self.members)
 
 
 def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:

@@ -39,6 +39,7 @@ class _Totals:
                 remotes=(*row.remotes, session.remote)[:REMOTES_MAX],
                 sessions=row.sessions + 1,
                 waiting=row.waiting + waiting,
+                learns_members=session.learns_members and (row.learns_members or not row.sessions),
             )
 
     def add_grants(self, records: list[LockRecord]) -> None:

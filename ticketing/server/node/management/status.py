@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ticketing.common.units import MS, SECOND
+from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports import models
 from ticketing.server.locks.manager.stats import BOUNDS_S, Durations
 from ticketing.server.locks.table.table import LockTable
@@ -111,6 +112,8 @@ class StatusReporter:
             feature_level=features.CURRENT,
             cluster_version=local.cluster_version,
             configured_cluster_version=settings.cluster_version,
+            supported_cluster_version=FINISHED,
+            cluster_id=settings.cluster_id or None,
             place=spec.name,
             standalone=settings.standalone,
             incarnation=str(local.incarnation),

@@ -21,7 +21,7 @@ from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
-from ticketing.protocol.releases import FINISHED, OLDEST, is_too_old
+from ticketing.protocol.releases import FINISHED, OLDEST, WEIGHTS, is_too_old
 from ticketing.server.node.peers.framing import (
     HANDSHAKE_BYTES_MAX,
     HEADER,
@@ -76,6 +76,9 @@ class Refusal(StrEnum):
     """The other end's installation was replaced or removed, so it must exit."""
     TOO_OLD = f"a node is older than {OLDEST}; upgrade every node to {OLDEST} first"
     """A sentence of at most 64 characters, because the refused node knows no such code and logs it as it is."""
+    UNSUPPORTED = "a node's release lacks the cluster version; upgrade that node"
+    """A sentence for the same reason."""
+    OTHER_CLUSTER = "the nodes have different cluster IDs; check the addresses"
 
 
 class LinkIdentity(msgspec.Struct, frozen=True, array_like=True):
@@ -100,6 +103,9 @@ class LinkIdentity(msgspec.Struct, frozen=True, array_like=True):
     """That of the domain, which orders domains. Only a member that keeps covers states it."""
     cluster_version: U64 = 0
     """The version in force in the process. The default lets a node that is too old get its refusal."""
+    supported_version: U64 = WEIGHTS
+    """The highest cluster version that the process supports. A node of 2.0 does not state it."""
+    cluster_id: Text = ""
 
 
 class LinkPeer(msgspec.Struct, frozen=True, kw_only=True):
@@ -239,7 +245,7 @@ class PeerHandshake:
         """`uncertified` returns why the connection's certificate does not match a node name, or None if it does.
 
         Only an acceptor needs it, because TLS has already checked the host that a dialler dialled.
-        `is_retired` precedes all other checks, because a retired host may fail them too and must learn to exit.
+        `is_retired` precedes most other checks, because a retired host may fail them too and must learn to exit.
         """
         assert role in (DIALLER, ACCEPTOR), role
         assert (purpose in PURPOSES) == (role == DIALLER), (role, purpose)
@@ -405,13 +411,19 @@ class PeerHandshake:
         own = self._own()
         if peer.facts.incarnation == own.incarnation:
             return Refusal.OWN_PROCESS
+        if own.cluster_id and peer.facts.cluster_id not in ("", own.cluster_id):
+            return (
+                Refusal.OTHER_CLUSTER
+            )  # This comes first, so that no stranger can retire or upgrade a node.
         if self._is_retired(peer.facts):
             return Refusal.RETIRED
         if is_too_old(peer.facts.version):
             return Refusal.TOO_OLD
         if wanted and wanted != found:
             return Refusal.OTHER_PLACE
-        if own.cluster_version < min(peer.facts.cluster_version, FINISHED):
+        if peer.facts.supported_version < own.cluster_version or peer.facts.cluster_version > FINISHED:
+            return Refusal.UNSUPPORTED
+        if own.cluster_version < peer.facts.cluster_version:
             return Refusal.CHANGED  # The host takes the peer's version when it learns of this refusal.
         if self._host.facts() != own:
             # The identity that we sent is out of date, and a link must start with a correct one.

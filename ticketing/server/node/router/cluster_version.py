@@ -1,7 +1,7 @@
 """Raise the cluster version of a running process. design/compatibility.md has the argument.
 
-Invariant: a process that may hold a weighted entry or record has version 2 in force, and each of its open links began
-with a handshake in which it stated that version.
+Invariant: a process that may hold an entry, record or message of some version has that version in force, and each of
+its open links began with a handshake in which it stated that version.
 """
 
 from dataclasses import dataclass
@@ -34,7 +34,7 @@ class ClusterVersion:
         self._shell.log(
             "info",
             "cluster version raised",
-            message="The upgrade is finished. This node allows weights.",
+            message="This node allows the features of a higher cluster version.",
             cluster_version=version,
             source=source,
         )

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.bootstrap.driver import BootstrapDriver
 from ticketing.server.node.membership.address_book import AddressBook
 from ticketing.server.node.membership.node_lists import NodeLists
@@ -49,6 +50,8 @@ class Handshakes:
             local.resumes,
             self._bootstrap.first_token() if settings.recover_with_majority else 0,
             local.cluster_version,
+            FINISHED,
+            settings.cluster_id,
         )
 
     def is_retired(self, facts: LinkIdentity) -> bool:

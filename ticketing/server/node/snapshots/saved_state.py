@@ -34,7 +34,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """Everything but the locks. The field names are a stored format, and readers ignore unknown ones."""
 
     format: int
-    """The writer's cluster version. Formats 1 and 2 have one layout, but only format 2 may hold weights."""
+    """The writer's cluster version. All formats have one layout, but format 1 holds no weights."""
     member: Member
     resumes: int
     spec: NodeSpec
