@@ -69,6 +69,7 @@ class Session(asyncio.Protocol):
         self.hello = b""
         self.hello_at = 0.0
         self.reads_queue_full = False
+        self.learns_members = False
         self.clock_samples: list[Frame] = []
         self.received = bytearray()
         """Every byte that the client sent."""
@@ -105,6 +106,7 @@ class Session(asyncio.Protocol):
         head = "TICKETING/1+x+w+r+i+m+f+c"
         head += "+o" if server.in_outage else ""
         head += "+s" if server.standalone else ""
+        head += f"+u={server.cluster_id}" if server.cluster_id else ""
         head += f"+d={server.domain}" if server.domain else ""
         head += f"+n={server.address}"
         return f"{head} {self.nonce}\n".encode()
@@ -142,6 +144,11 @@ class Session(asyncio.Protocol):
                 if frame.raw != b"F\n" or self.reads_queue_full:
                     self.server.fault = f"unexpected frame {frame.raw!r}"
                 self.reads_queue_full = True
+            elif frame.opcode == "O":
+                if frame.raw != b"O\n" or self.learns_members or not self.server.cluster_id:
+                    self.server.fault = f"unexpected frame {frame.raw!r}"
+                self.learns_members = True
+                self.send(wire.text("O", " ".join(self.server.members or [self.server.address])))
             elif frame.opcode == "W" and frame.number == 0:
                 self.clock_samples.append(frame)
             elif frame.opcode != "\n":
@@ -206,6 +213,9 @@ class Server:
         """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
         self.standalone = False
         self.domain: str | None = DOMAIN
+        self.cluster_id = ""
+        self.members: list[str] = []
+        """The addresses in the reply to `O`. If there are none, the server lists itself."""
         self.leader: str | None = OWN
         self.tokens: tuple[str, ...] = ()
         self.tls: ssl.SSLContext | None = None
@@ -328,6 +338,14 @@ class Server:
         """Send a leader hint to open sessions, and to later ones in their first line."""
         self.leader = address
         self.broadcast(wire.text("L", address))
+
+    async def list_members(self, *addresses: str) -> None:
+        """Send a list of members to the sessions that have asked, once there is one, and to later ones."""
+        self.members = list(addresses)
+        await self.until(lambda: any(each.learns_members for each in self.open_sessions), "the request `O`")
+        for session in self.open_sessions:
+            if session.learns_members:
+                session.send(wire.text("O", " ".join(addresses)))
 
     @property
     def open_sessions(self) -> list[Session]:

@@ -23,3 +23,4 @@ def test_client_toml(case, tmp_path, monkeypatch):
     access = TicketBroker.from_config(tmp_path)._settings.access
     tls = case["tls"] if isinstance(case["tls"], str) else tmp_path / case["tls"]["file"]
     assert (list(access.addresses), access.token, access._mode) == (case["addrs"], case["token"], tls)
+    assert access.identity.cluster_id == case.get("cluster_id", "")

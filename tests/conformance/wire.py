@@ -52,7 +52,7 @@ def frames(buffer: bytearray) -> list[Frame]:
     while buffer:
         opcode = chr(buffer[0])
         header = ID_HEADERS.get(opcode, 1)
-        if opcode not in ID_HEADERS and opcode not in ("H", "F", "\n"):
+        if opcode not in ID_HEADERS and opcode not in ("H", "F", "O", "\n"):
             raise ValueError(f"unknown client opcode {opcode!r}: {bytes(buffer[:40])!r}")
         end = 0 if opcode == "\n" else buffer.find(b"\n", header)
         if end < 0:
@@ -158,7 +158,7 @@ def state(
 
 
 def text(opcode: str, words: str) -> bytes:
-    """`L`, `M` and `E` of a server."""
+    """`L`, `M`, `O` and `E` of a server."""
     return opcode.encode() + words.encode() + b"\n"
 
 

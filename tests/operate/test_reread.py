@@ -43,7 +43,7 @@ def test_pipe_is_not_read_again(file):
 async def test_broker_of_a_job_follows_the_file_and_survives_its_loss(file):
     async with open_broker(client_settings(ConnectionFlags(config=str(file)))) as broker:
         access = broker._settings.access
-        access.known.add(NEW)  # as a leader hint does
+        access.identity.add(NEW)  # as a leader hint does
         for change in (move_the_node, os.unlink):
             change(file)
             access.reload()

@@ -48,7 +48,7 @@ def closed_home(tmp_path, monkeypatch):
 )
 def test_a_service_with_addresses_needs_no_home(more):
     os.environ.update(TICKETING_ADDRS="127.0.0.1:1", **more)
-    assert ConfigFile(None, {}).read() == (("127.0.0.1:1",), more.get("TICKETING_TOKEN", ""), "off")
+    assert ConfigFile(None, {}).read()[:3] == (("127.0.0.1:1",), more.get("TICKETING_TOKEN", ""), "off")
 
 
 @pytest.mark.usefixtures("closed_home")
