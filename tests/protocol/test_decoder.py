@@ -8,8 +8,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ticketing.protocol import frames
-from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
+from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, key_problem
+from ticketing.server.node.request_decoder import RequestDecoder
 
 Encode = Callable[[int, int, int, bytes], bytes]
 

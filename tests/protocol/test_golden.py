@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from ticketing.protocol import frames
-from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
+from ticketing.protocol.decoder import ReplyDecoder
+from ticketing.server.node.request_decoder import RequestDecoder
 
 from .golden import named
 

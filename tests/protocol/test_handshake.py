@@ -7,7 +7,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ticketing.protocol import frames
-from ticketing.protocol.decoder import RequestDecoder
 from ticketing.protocol.fields import LINE_BYTES_MAX
 from ticketing.protocol.handshake import (
     AUTH_FAILED_LINE,
@@ -27,6 +26,7 @@ from ticketing.protocol.handshake import (
     parse_banner,
     parse_domain,
 )
+from ticketing.server.node.request_decoder import RequestDecoder
 
 from .golden import GOLDEN, named
 

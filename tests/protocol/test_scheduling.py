@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from ticketing.protocol import fields, frames
-from ticketing.protocol.decoder import ReplyDecoder, RequestDecoder
+from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.handshake import Banner, build_banner, parse_banner
 from ticketing.protocol.inspection import HolderInfo, KeyInfo, format_state, parse_state
+from ticketing.server.node.request_decoder import RequestDecoder
 
 GOLDEN = json.loads(Path(__file__).with_name("golden_scheduling.json").read_text())
 HEADER = frames.encode_w(1, 1, 1, [b""], 0, 0, 0)[:-1]

@@ -1,6 +1,7 @@
 """Ties a compiled build to its sources, because Python prefers a compiled module to a source file of the same name.
 
 Installing `ticketing-client` over `ticketing-server` replaces the sources, and leaves the compiled modules.
+The compiled modules of 2.0 call `refuse_other_sources` by this path, and get its advice after such an install.
 """
 
 import zlib
@@ -23,6 +24,8 @@ def refuse_other_sources() -> None:
     try:
         stamp = (package / FILE).read_text(encoding="utf-8")
     except FileNotFoundError, NotADirectoryError:  # This is pure Python, perhaps in a zip file.
+        return
+    if not (package.parent / _VERSION_FILE).exists():  # Only bytecode was kept. An install would add sources.
         return
     try:
         current = stamp_of(package.parent, stamp.split()[::2])

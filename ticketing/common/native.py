@@ -1,7 +1,7 @@
 """Support for the mypyc build (CONTRIBUTING.md)."""
 
-from importlib.machinery import SOURCE_SUFFIXES
-from importlib.util import find_spec
+from importlib.machinery import ExtensionFileLoader, PathFinder
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 lazy import inspect
 lazy from annotationlib import Format, get_annotations
@@ -22,10 +22,9 @@ __all__ = ["is_compiled", "mypyc_attr"]
 
 def is_compiled() -> bool:
     """Whether this process runs the compiled build. All modules are built together, so checking one is enough."""
-    spec = find_spec("ticketing.protocol.frames")
-    assert spec is not None
-    assert spec.origin is not None
-    return not spec.origin.endswith(tuple(SOURCE_SUFFIXES))
+    # Unlike `importlib.util.find_spec`, this does not import the module's packages.
+    spec = PathFinder.find_spec("codec", [str(Path(__file__).parents[1] / "server" / "locks")])
+    return spec is not None and isinstance(spec.loader, ExtensionFileLoader)
 
 
 def _as_untracked_struct(cls: type) -> type:

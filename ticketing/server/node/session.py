@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from ticketing.protocol.decoder import RequestDecoder
 from ticketing.protocol.handshake import ServerHandshake
 from ticketing.server.locks.manager.session import ManagerSession
+from ticketing.server.node.request_decoder import RequestDecoder
 
 
 class ClientSession(ManagerSession):

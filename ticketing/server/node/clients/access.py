@@ -3,8 +3,8 @@
 from collections.abc import Callable, Mapping
 
 from ticketing.protocol import frames
-from ticketing.protocol.decoder import Request
 from ticketing.protocol.rights import Rights
+from ticketing.server.node.request_decoder import Request
 from ticketing.server.node.session import ClientSession
 
 

@@ -5,11 +5,11 @@ from enum import Enum
 from typing import Final, Protocol
 
 from ticketing.protocol import frames
-from ticketing.protocol.decoder import Request
 from ticketing.server.locks.manager.session import ANSWERING, UNCHECKABLE
 from ticketing.server.node.clients.access import SessionAccess
 from ticketing.server.node.clients.output import SessionOutput
 from ticketing.server.node.clients.sessions import SessionTable
+from ticketing.server.node.request_decoder import Request
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.shell import Shell
