@@ -16,7 +16,7 @@ from ticketing.server.admin.status_json import status_json
 pytestmark = pytest.mark.slow
 
 FINISH = "finish-upgrade --yes"
-FINISHED = [(2, 2)] * 3
+FINISHED = [(3, 3)] * 3
 
 
 @pytest.fixture
@@ -49,9 +49,9 @@ def doctor_says(site):
 def test_the_command_asks_once_and_needs_no_restart(site):
     before, processes = files(site), [host.node for host in site.running()]
     (notice,) = doctor_says(site)
-    assert notice.endswith("allow them with `ticketing finish-upgrade`")
+    assert notice.endswith("once you will not roll back to 2.0, run `ticketing finish-upgrade`")
     code, said = site.told("finish-upgrade")
-    assert (code, "cannot be undone" in said, files(site)) == (2, True, before)
+    assert (code, "cannot return to 2.0" in said, files(site)) == (2, True, before)
     assert site.told(FINISH)[0] == 0
     assert (versions(site), doctor_says(site)) == (FINISHED, [])
     assert ([host.node for host in site.running()], site.holds(b"held")) == (processes, True)
@@ -70,9 +70,9 @@ def test_files_only_names_the_unchecked_node_and_delivers_nothing(site):
     code, said = site.told("finish-upgrade --files-only")
     assert (code, "cannot reach node-3" in said) == (2, True)
     code, said = site.told(FINISH, "--files-only")
-    assert (code, "cannot reach node-3" in said, "runs 2.0 or later" in said) == (0, True, True)
+    assert (code, "cannot reach node-3" in said, "runs 3.0 or later" in said) == (0, True, True)
     assert versions(site) == [(1, 1)] * 2
-    assert {load_node(file).settings.node.cluster_version for file in site.root.glob("*/node.toml")} == {2}
+    assert {load_node(file).settings.node.cluster_version for file in site.root.glob("*/node.toml")} == {3}
 
 
 def test_a_node_that_fails_after_the_check_fails_the_command_until_it_has_the_file(site):
@@ -83,8 +83,8 @@ def test_a_node_that_fails_after_the_check_fails_the_command_until_it_has_the_fi
     site.dead.clear()
     site.boot("c")
     site.world.run(10 * SECOND)
-    assert versions(site) == [(2, 2), (2, 2), (2, 1)]
-    assert "node.toml on node-3 lacks the cluster version" in doctor_says(site)[0]
+    assert versions(site) == [(3, 3), (3, 3), (3, 1)]
+    assert "node.toml on node-3 lacks cluster version 3" in doctor_says(site)[0]
     assert (site.told("finish-upgrade")[0], versions(site)) == (0, FINISHED)
 
 
@@ -101,7 +101,7 @@ def test_an_interrupted_command_can_be_run_again(site, last):
     site.on_point = interrupt
     assert site.told(FINISH)[0] == 130
     site.on_point, site.interrupted = lambda label: None, False
-    assert [in_force for in_force, _ in versions(site)] == [1 if last < 5 else 2] * 3
+    assert [in_force for in_force, _ in versions(site)] == [1 if last < 5 else 3] * 3
     assert (site.told(FINISH)[0], versions(site), site.holds(b"held")) == (0, FINISHED, True)
 
 
@@ -113,11 +113,11 @@ def test_an_older_copy_of_the_directory_cannot_undo_it(site, tmp_path):
         assert (code, "ticketing config pull" in said, versions(site)) == (9, True, FINISHED)
     pulled = shutil.copytree(old, tmp_path / "pulled")
     assert site.told(f"config pull --yes --config {pulled}")[0] == 0
-    assert load_node(pulled / "node-2").settings.node.cluster_version == 2
+    assert load_node(pulled / "node-2").settings.node.cluster_version == 3
 
     assert site.told(f"config push --force --config {old}")[0] == 0
-    assert versions(site) == [(2, 1)] * 3
-    assert "lacks the cluster version" in doctor_says(site)[0]
+    assert versions(site) == [(3, 1)] * 3
+    assert "lacks cluster version 3" in doctor_says(site)[0]
     assert (site.told(f"finish-upgrade --config {old}")[0], versions(site)) == (0, FINISHED)
 
 
@@ -126,13 +126,21 @@ def test_a_new_node_gets_the_version_of_the_others(site, finished):
     if finished:
         assert site.told(FINISH)[0] == 0
     assert site.told("node replace --node 2 --host d --yes --no-wait")[0] == 0
-    assert load_node(site.remote / "d/node-2").settings.node.cluster_version == 1 + finished
+    assert load_node(site.remote / "d/node-2").settings.node.cluster_version == (3 if finished else 1)
     code, said = site.told(FINISH)
     assert (code, "replacement is unfinished" in said) == (9, True)
 
 
-@pytest.mark.parametrize("command", ["set cluster.cluster_version 2", "unset cluster.cluster_version"])
-def test_config_leaves_the_version_to_the_command(site, command):
+@pytest.mark.parametrize(
+    "command",
+    [
+        "set cluster.cluster_version 3",
+        "unset cluster.cluster_version",
+        "set cluster.cluster_id 0123456789ab",
+        "unset cluster.cluster_id",
+    ],
+)
+def test_config_leaves_the_version_and_the_id_to_the_command(site, command):
     before = files(site)
     code, said = site.told("config", command)
     assert (code, "ticketing finish-upgrade" in said, files(site)) == (2, True, before)

@@ -2,13 +2,16 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from ticketing.common.advice import cmd
+from ticketing.common.advice import Prose, cmd
 from ticketing.operate.api_client.client import AdminClient, Reply, platform_of, statuses_of
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.finding import Finding, passed, warned
-from ticketing.protocol.releases import FINISHED, OLDEST, is_too_old
+from ticketing.protocol.releases import FINISHED, OLDEST, WEIGHTS, is_too_old
 from ticketing.protocol.reports.models import NodeStatus
 from ticketing.protocol.reports.platforms import Platform
+
+FINISHED_RELEASE = "3.0"
+"""The first release that supports the cluster version `FINISHED`."""
 
 
 def too_old(replies: Sequence[Reply]) -> Finding | None:
@@ -40,15 +43,33 @@ def version_details(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield warned("versions", "nodes", f"differ: {', '.join(versions)}", "upgrade the remaining nodes")
     elif versions:
         yield passed("versions", "nodes", f"all run {versions[0]}")
-    lacking = [status.place for status in statuses if status.configured_cluster_version < FINISHED]
-    if not lacking or too_old_among(statuses):  # `finish-upgrade` would refuse.
-        return
-    if any(status.cluster_version >= FINISHED for status in statuses):
-        problem = f"node.toml on {', '.join(lacking)} lacks the cluster version, so an outage could turn weights off"
-        yield warned("versions", "nodes", problem, "run " + cmd.FINISH_UPGRADE)
+    if not too_old_among(statuses):  # That fault has its own advice.
+        yield from _unfinished(statuses)
+
+
+def without_finished(statuses: Iterable[NodeStatus]) -> list[str]:
+    """Return the nodes whose release does not support the cluster version that `finish-upgrade` sets."""
+    return [status.place for status in statuses if status.supported_cluster_version < FINISHED]
+
+
+def _unfinished(statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    in_force = max((status.cluster_version for status in statuses), default=FINISHED)
+    remedy: Prose = "run " + cmd.FINISH_UPGRADE
+    if in_force < FINISHED:
+        lacks = "has no ID" if in_force >= WEIGHTS else "refuses weights, has no ID,"
+        problem = f"the upgrade is not finished, so the cluster {lacks} and copies no history to a new node"
+        remedy = f"once you will not roll back to {OLDEST}, " + remedy
+    elif lacking := [status.place for status in statuses if status.configured_cluster_version < FINISHED]:
+        problem = (
+            f"node.toml on {', '.join(lacking)} lacks cluster version {FINISHED}, so an outage could lower it"
+        )
+    elif 0 < len(lacking := [status.place for status in statuses if not status.cluster_id]) < len(statuses):
+        problem = f"node.toml on {', '.join(lacking)} lacks the cluster ID, so clients cannot check it there"
     else:
-        problem = "the upgrade to 2.0 is not finished, so the cluster refuses weights"
-        yield warned("versions", "nodes", problem, "allow them with " + cmd.FINISH_UPGRADE)
+        return
+    if behind := without_finished(statuses):  # `finish-upgrade` would refuse.
+        remedy = f"upgrade {', '.join(behind)} to {FINISHED_RELEASE} first; " + remedy
+    yield warned("versions", "nodes", problem, remedy)
 
 
 def require_supported(replies: Sequence[Reply]) -> None:

@@ -14,6 +14,7 @@ from ticketing.common.inputs.reader import TomlFile, field_names, is_secret, rea
 from ticketing.common.inputs.values import parse_token
 from ticketing.common.paths import exists, is_dir, is_file
 from ticketing.operate.config.directory.find import node_files
+from ticketing.operate.config.identity import by_id, id_in
 from ticketing.operate.config.load import LoadedNode, load_node
 from ticketing.operate.config.models import NodeFile, TokensFile
 from ticketing.operate.config.named_tokens import node_path, tokens_path
@@ -59,7 +60,35 @@ def check_path(path: Path) -> list[Checked]:
         )
     found = [_check_file(file) for file in files]
     nodes = [loaded for _, loaded in found if loaded is not None]
-    return [_check_agreement(checked, loaded, nodes) if nodes else checked for checked, loaded in found]
+    foreign = {problem.file: problem for problem in different_ids([*(node.file for node in nodes), *files])}
+    checks = (_check_agreement(checked, loaded, nodes) if nodes else checked for checked, loaded in found)
+    # The other differences of another cluster's file follow from that one cause.
+    return [
+        each._replace(problems=(foreign[each.file],)) if each.file in foreign else each for each in checks
+    ]
+
+
+def different_ids(files: Iterable[Path]) -> list[Problem]:
+    """Report each of a directory's files whose cluster ID is not the one that most of them have."""
+    groups = by_id({file: id_in(file) for file in dict.fromkeys(files)})
+    if len(groups) < 2:
+        return []
+    (usual, (example, *_)), *others = groups.items()
+    hint = (
+        "if the file belongs to another cluster, restore this cluster's file; if only its cluster_id is wrong,"
+        f" set that to {usual}"
+    )
+    return [
+        Problem(
+            file,
+            key := "cluster.cluster_id" if file.name == NODE_FILE else "cluster_id",
+            f"is {cluster_id}, but {example} has {usual}, so the two files name different clusters",
+            read_toml(file).line(key),
+            hint,
+        )
+        for cluster_id, group in others
+        for file in group
+    ]
 
 
 def file_kind(path: Path) -> str:

@@ -27,11 +27,16 @@ def edited(path: Path, values: Mapping[str, object]) -> bytes:
         ConfigError: The file is invalid, or the result would differ in more than these values.
 
     """
-    expected = read_toml(path).data
+    read_toml(path)  # It names the line of a mistake.
+    return edited_text(read_bytes(path).decode("utf-8-sig"), values, path).encode()
+
+
+def edited_text(text: str, values: Mapping[str, object], path: Path | None = None) -> str:
+    """Like `edited`, for the content of a file. `path` serves only the error."""
     with contextlib.suppress(
         ValueError, TypeError, AttributeError, LookupError, tomlkit.exceptions.TOMLKitError
     ):
-        text = read_bytes(path).decode("utf-8-sig")
+        expected = tomllib.loads(with_plain_newlines(text))
         # tomlkit ends the lines that it adds with LF, also in a file from Windows.
         newline = "\r\n" if 0 < text.count("\r\n") == text.count("\n") else "\n"
         document = tomlkit.parse(_with_new_keys(with_plain_newlines(text), expected, values))
@@ -39,7 +44,7 @@ def edited(path: Path, values: Mapping[str, object]) -> bytes:
             _assign(expected, key, value)
             _assign(document, key, value)
         if tomllib.loads(text := tomlkit.dumps(document)) == expected:
-            return text.replace("\n", newline).encode()
+            return text.replace("\n", newline)
     raise config_error(f"cannot be edited automatically; set {', '.join(values)} by hand", file=path)
 
 
@@ -47,9 +52,12 @@ def _with_new_keys(text: str, data: Mapping[str, Any], values: Mapping[str, obje
     """Add a placeholder for each new key, below the comment that shows its default or else below its table's header.
 
     tomlkit would add the key at the end of the table, between the next table and the comment that introduces it.
+    A new key outside the tables goes below the file's opening comment.
     """
     for key, value in reversed(list(values.items())):
         table, _, name = key.partition(".")
+        if key.isidentifier() and key not in data and isinstance(value, str):
+            text = re.sub(r"\A(?:(?:#.*\n)+\n)?", rf"\g<0>{key} = 0\n", text)
         is_new = name.isidentifier() and isinstance(data.get(table), dict) and name not in data[table]
         if is_new and value is not None and not isinstance(value, Mapping):
             header = rf"^[ \t]*\[[ \t]*{re.escape(table)}[ \t]*\].*\n"

@@ -1,24 +1,27 @@
-"""The line in `node.toml` that says that an agent on the node's host provides its certificate and key.
+"""The mark in `node.toml` that says that an agent on the node's host provides its certificate and key.
 
-The line is a comment, and stored files have it in that form. It is in `node.toml`, so that the node, its
-replacement and a rebuilt cluster directory all have it. It also lists the paths that depend on the host.
+It is in `node.toml`, so that the node, its replacement and a rebuilt cluster directory all have it. It also lists the
+paths that depend on the host. Below cluster version 3 it is a comment; see `stored_form.py`.
 """
 
 import re
-from collections.abc import Iterable
 from typing import NamedTuple
 
 from ticketing.common.advice import Prose, cmd
 from ticketing.common.inputs.addresses import parse_address
 from ticketing.common.inputs.problems import config_error
+from ticketing.operate.config.stored_form import comment_line, table_in, takes_keys
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.settings import NodeSpec
+lazy from ticketing.operate.config.edit import edited_text
 
 PAGE = "docs/operations/company-ca.md"
 SWITCH_HINT = "if your company's CA issues the certificates, run " + cmd.CERT_USE_EXTERNAL + f" (see {PAGE})"
 HOST = "{host}"
-COMMENT = "# Certificates: external"
 
-_LINE = re.compile(rf"(?<![^\r\n\ufeff])[ \t]*{COMMENT}\b[^\r\n]*")
+_COMMENT = "# Certificates: external"
+_LINE = comment_line(rf"[ \t]*{_COMMENT}\b")
+_PATTERN_KEYS = ("certificate_pattern", "key_pattern")
 _TLS_HEADER = re.compile(r"(?m)^[ \t]*\[tls\].*\n")
 
 
@@ -39,7 +42,9 @@ class Pair(NamedTuple):
 
     def as_patterns(self, text: str, spec: NodeSpec) -> Pair:
         """Undo `on` for the node whose `node.toml` is `text`. A path that was edited by hand stays as it is."""
-        known = {_on(each, spec): each for each in re.findall(r'"([^"]*)"', "".join(_LINE.findall(text)))}
+        table, in_comment = table_in(text, "tls"), re.findall(r'"([^"]*)"', "".join(_LINE.findall(text)))
+        patterns = (*in_comment, *(table.get(key, "") for key in _PATTERN_KEYS))
+        known = {_on(each, spec): each for each in patterns}
         return Pair(*(known.get(path, path) for path in self))
 
     def edits(self) -> dict[str, object]:
@@ -61,25 +66,33 @@ def parse_pair(certificate: str | None, key: str | None) -> Pair | None:
 
 
 def is_external(text: str) -> bool:
-    """Return whether a `node.toml` has the line."""
-    return _LINE.search(text) is not None
+    """Return whether a `node.toml` has the mark."""
+    return _LINE.search(text) is not None or table_in(text, "tls").get("external") is True
 
 
-def as_external(text: str, patterns: Iterable[str]) -> str:
-    """Return a `node.toml` with the line."""
+def as_external(text: str, patterns: Pair) -> str:
+    """Return a `node.toml` with the mark, in the form that its cluster version allows."""
+    text = _LINE.sub("", text)
+    if takes_keys(text):
+        keys = zip(_PATTERN_KEYS, patterns, strict=True)
+        values = {f"tls.{key}": path if HOST in path else None for key, path in keys}
+        return edited_text(text, {"tls.external": True, **values})
     paths = "".join(f' "{path}"' for path in patterns if HOST in path)
-    line = f"{COMMENT}{paths} (set by `ticketing`; keep this line)"
-    if is_external(text):
-        return _LINE.sub(lambda _: line, text)
+    line = f"{_COMMENT}{paths} (set by `ticketing`; keep this line)"
     newline = "\r\n" if "\r\n" in text else "\n"
     if header := _TLS_HEADER.search(text):
         return text[: header.end()] + line + newline + text[header.end() :]
     return text + newline + line + newline
 
 
+def mark_for(cluster_version: int) -> str:
+    """Name the mark that a `node.toml` of this cluster version has."""
+    return "`external = true` under [tls]" if cluster_version >= FINISHED else f'the comment "{_COMMENT}"'
+
+
 def restore_hint(pair: Pair, spec: NodeSpec) -> Prose:
-    """Say how to get the line back after a tool has written a node's file without its comments."""
-    # The patterns were lost with the line. Without them, a new host would get the paths of this one.
+    """Say how to get the mark back after a tool has written a node's file without it."""
+    # The patterns were lost with the mark. Without them, a new host would get the paths of this one.
     host = re.escape(parse_address(spec.client).host)
     whole_host = re.compile(rf"(?<![A-Za-z0-9]){host}(?![A-Za-z0-9])")
     patterns = Pair(*(whole_host.sub(HOST, path) for path in pair))
@@ -89,7 +102,7 @@ def restore_hint(pair: Pair, spec: NodeSpec) -> Prose:
     return (
         "if an agent on each host provides the certificates, run "
         + command
-        + f", which records that in a comment in node.toml (see {PAGE}); otherwise restore the files, or correct"
+        + f", which records that in node.toml (see {PAGE}); otherwise restore the files, or correct"
         " their paths"
     )
 

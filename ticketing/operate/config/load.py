@@ -16,7 +16,7 @@ from ticketing.common.inputs.reader import TomlFile, read_toml
 from ticketing.common.inputs.values import parse_cluster_name
 from ticketing.common.paths import is_dir, is_file, is_missing
 from ticketing.common.units import MS, SECOND
-from ticketing.operate.config.external import COMMENT, Pair, is_external, restore_hint
+from ticketing.operate.config.external import Pair, is_external, mark_for, restore_hint
 from ticketing.operate.config.models import (
     CLIENT,
     HOUR_MS,
@@ -101,7 +101,12 @@ class LoadedNode(msgspec.Struct, frozen=True):
 
 
 def load_node(
-    path: Path, *, rejoin: bool | None = None, text: str | None = None, on_host: bool = False
+    path: Path,
+    *,
+    rejoin: bool | None = None,
+    text: str | None = None,
+    on_host: bool = False,
+    external: bool = False,
 ) -> LoadedNode:
     """Load a node's configuration. This does not read `state/`.
 
@@ -110,6 +115,7 @@ def load_node(
         rejoin: Overrides `node.rejoin` if given.
         text: A draft to check in place of the file's content.
         on_host: The node is to run here, so an external certificate and its key must be readable too.
+        external: Load the node as it will be after a switch to external certificates.
 
     Raises:
         ConfigError: Lists every error in the file.
@@ -136,7 +142,7 @@ def load_node(
             f"is empty, so the node would admit any client once {tokens_path(path).name} has no client token;"
             " list one token with full rights",
         )
-    tls = _tls(file, model, nodes, external=is_external(text or stored), on_host=on_host)
+    tls = _tls(file, model, nodes, external=external or is_external(text or stored), on_host=on_host)
     _check_exposure(file, model, nodes, listen, tls=tls is not None, tokens=bool(tokens))
     _check_timing(file, model)
     _check_clock(file, model)
@@ -310,7 +316,8 @@ def _tls(
         file.problem("tls.ca", error)
     if on_host or not external:
         own = next((spec for spec in nodes if spec.name == model.node.place), None)
-        _check_pair(file, Pair(model.tls.certificate, model.tls.key), own, on_host=on_host)
+        pair = Pair(model.tls.certificate, model.tls.key)
+        _check_pair(file, pair, own, model.cluster.cluster_version, on_host=on_host)
     file.check_mode(file.beside(model.tls.key), "tls.key")
     return TlsFiles(
         ca=file.beside(model.tls.ca).absolute(),
@@ -320,8 +327,8 @@ def _tls(
     )
 
 
-def _check_pair(file: TomlFile, pair: Pair, spec: NodeSpec | None, *, on_host: bool) -> None:
-    """Require a readable certificate and key. Away from the host, the cause may be a lost `COMMENT`."""
+def _check_pair(file: TomlFile, pair: Pair, spec: NodeSpec | None, version: int, *, on_host: bool) -> None:
+    """Require a readable certificate and key. Away from the host, the cause may be a lost mark."""
     errors = {}
     for key, path in (("tls.certificate", pair.certificate), ("tls.key", pair.key)):
         if error := unreadable(file.beside(path)):
@@ -333,7 +340,7 @@ def _check_pair(file: TomlFile, pair: Pair, spec: NodeSpec | None, *, on_host: b
     if may_have_agent and not on_host and spec and Platform.of([spec.client]) is not Platform.KUBERNETES:
         hint = restore_hint(pair, spec)
     if hint and pair.is_absolute and len(errors) == len(pair):
-        message = f'lacks the comment "{COMMENT}", so commands expect the certificate on this machine'
+        message = f"lacks {mark_for(version)}, so commands expect the certificate on this machine"
         file.problem("tls.certificate", f"the file {message} ({errors['tls.certificate']})", hint)
         return
     for key, error in errors.items():

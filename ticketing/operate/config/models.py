@@ -124,6 +124,10 @@ class SecretsTable(msgspec.Struct, frozen=True, kw_only=True):
     """Additional admin tokens, used during rotation."""
     admin_token_file: str = ""
     """File of admin tokens."""
+    revision: Annotated[int, msgspec.Meta(ge=0, le=10**18 - 1)] = 0
+    """Set by the commands. It rises with each change of the credentials, so that a node notices a missed change."""
+    revision_digest: str = ""
+    """Set by the commands. It identifies the credentials that got `revision`, and reveals none of them."""
 
 
 class TlsTable(msgspec.Struct, frozen=True, kw_only=True):
@@ -135,6 +139,12 @@ class TlsTable(msgspec.Struct, frozen=True, kw_only=True):
     """Node certificate, followed by any intermediates."""
     key: str
     """Private key without a passphrase."""
+    external: bool = False
+    """Set by `init --external-ca` and `cert use-external`. An agent on the host provides `certificate` and `key`."""
+    certificate_pattern: str = ""
+    """With `external`, the path of the certificate on a new host, whose name replaces `{host}`."""
+    key_pattern: str = ""
+    """Likewise for the key."""
 
 
 class AdminTable(msgspec.Struct, frozen=True, kw_only=True):

@@ -27,6 +27,10 @@ _NOT_SETTINGS: dict[tuple[str, ...], tuple[str, Prose]] = {
         "can only rise, and only after a check that every node supports it",
         "raise it with " + cmd.FINISH_UPGRADE,
     ),
+    ("cluster.cluster_id",): (
+        "never changes, because the nodes and the running programs would refuse another ID",
+        "a cluster without an ID gets one from " + cmd.FINISH_UPGRADE + ", and `cluster.name` sets its label",
+    ),
 }
 """The beginnings of the keys that `config set` refuses, with the reason and the hint."""
 

@@ -25,6 +25,7 @@ from ticketing.common.inputs.layout import (
 )
 from ticketing.common.inputs.problems import config_error
 from ticketing.common.paths import exists, is_dir, is_file, is_symlink
+from ticketing.operate.config.credentials.certificate_names import NameChange
 from ticketing.operate.config.credentials.secret_files import KINDS, secrets_of, set_secrets
 from ticketing.operate.config.directory import gitignore
 from ticketing.operate.config.directory.cluster import ClusterDirectory
@@ -43,6 +44,7 @@ lazy from ticketing.operate.config.credentials.certificate_files import (
     is_issued_by,
     issue,
     renew_certificates,
+    shared_names,
     signing_ca,
 )
 lazy from ticketing.operate.config.issuing import make_node_certificate
@@ -218,11 +220,12 @@ def _write_configuration(draft: Path, root: Path, source: LoadedNode, nodes: Nod
         write_secret(draft / TLS_FOLDER / "ca.pem", read_bytes(source.tls.ca))
     elif _needs_certificate(root, source):
         ca, hosts = signing_ca(root), certificate_hosts(nodes.nodes[nodes.names.index(name)])
-        # A replacement keeps the names in the old certificate, which may include a balancer's.
-        now = datetime.datetime.now(datetime.UTC)
-        pair = (
-            issue(source, ca, hosts) if name == source.name else make_node_certificate(ca, name, hosts, now)
-        )
+        further = NameChange(add=shared_names(ClusterDirectory(root).all_nodes()))
+        names = further.applied_to(hosts)
+        if name == source.name:  # A replacement also keeps the names that only the old certificate has.
+            pair = issue(source, ca, NameChange(add=names))
+        else:
+            pair = make_node_certificate(ca, name, names, datetime.datetime.now(datetime.UTC))
         make_folder(draft / TLS_FOLDER)
         for key, file, content in (
             ("ca", "ca.pem", read_bytes(source.tls.ca)),

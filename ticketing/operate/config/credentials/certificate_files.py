@@ -3,6 +3,7 @@
 import contextlib
 import datetime
 import time
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from ticketing.common.inputs.problems import ConfigError, config_error
 from ticketing.common.paths import exists
 from ticketing.operate.config.check import check_certificate
 from ticketing.operate.config.credentials.certificate_info import CertificateInfo, expires_soon
+from ticketing.operate.config.credentials.certificate_names import NameChange
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.external import SWITCH_HINT
 from ticketing.operate.config.issuing import Pem, is_root, make_node_certificate
@@ -173,8 +175,27 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     return True
 
 
-def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
-    """Issue a new key and certificate for a node, keeping the host names of its current certificate."""
+def further_names(node: LoadedNode) -> list[str]:
+    """Return the names that the certificate in a node's files lists besides the node's own hosts."""
+    own = {host.rstrip(".") for host in certificate_hosts(node.spec)}
+    return [name for name in host_names(load_certificates(node.tls.certificate)[0]) if name not in own]
+
+
+def shared_names(nodes: Sequence[LoadedNode]) -> list[str]:
+    """Return the further names that a new node needs too: those that most of the readable certificates list.
+
+    A majority is enough, because the files of a host that was down may have missed a change.
+    """
+    lists = []
+    for node in nodes:
+        with contextlib.suppress(ConfigError):  # The damaged file may be the reason for the replacement.
+            lists += [further_names(node)] if node.settings.tls else []
+    counts = Counter(name for names in lists for name in dict.fromkeys(names))
+    return [name for name, count in counts.items() if 2 * count > len(lists)]
+
+
+def issue(node: LoadedNode, ca: Pem, change: NameChange = NameChange()) -> Pem:  # noqa: B008 - immutable
+    """Issue a new key and certificate for a node. It keeps the names of the current one, apart from `change`."""
     if set(ca.chain).isdisjoint(load_certificates(node.tls.ca)):
         hint = (
             "copy ca/ca.pem there; during a CA rotation, run "
@@ -183,22 +204,16 @@ def issue(node: LoadedNode, ca: Pem, extra_hosts: Sequence[str] = ()) -> Pem:
             + SWITCH_HINT
         )
         raise config_error("does not contain the signing CA", file=node.tls.ca, hint=hint)
-    hosts = (
-        *extra_hosts,
-        *certificate_hosts(node.spec),
-        *host_names(load_certificates(node.tls.certificate)[0]),
-    )
+    names = list(dict.fromkeys((*certificate_hosts(node.spec), *change.applied_to(further_names(node)))))
     try:
-        return make_node_certificate(
-            ca, node.name, list(dict.fromkeys(hosts)), datetime.datetime.now(datetime.UTC)
-        )
+        return make_node_certificate(ca, node.name, names, datetime.datetime.now(datetime.UTC))
     except (ValueError, TypeError, x509.ExtensionNotFound) as error:
         raise config_error(f"cannot sign with the CA in {CA_FOLDER}/: {error}") from None
 
 
-def renew_certificates(nodes: Sequence[LoadedNode], ca: Pem) -> Changes:
+def renew_certificates(nodes: Sequence[LoadedNode], ca: Pem, change: NameChange = NameChange()) -> Changes:  # noqa: B008
     """Give each node a new key and certificate. A node that reloads between the two files keeps its old pair."""
     changes: Changes = {}
     for node in nodes:
-        changes[node.tls.certificate], changes[node.tls.key] = issue(node, ca)
+        changes[node.tls.certificate], changes[node.tls.key] = issue(node, ca, change)
     return changes

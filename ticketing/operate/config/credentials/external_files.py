@@ -7,14 +7,13 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ticketing.common.inputs.files import read_text
 from ticketing.common.inputs.layout import TLS_FOLDER
 from ticketing.common.inputs.problems import config_error
 from ticketing.operate.config.credentials.certificate_files import load_certificates
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited
-from ticketing.operate.config.external import Pair, as_external, is_external
-from ticketing.operate.config.load import LoadedNode, load_node
+from ticketing.operate.config.external import Pair, as_external
+from ticketing.operate.config.load import LoadedNode
 
 
 def read_roots(files: Iterable[Path]) -> list[x509.Certificate]:
@@ -33,12 +32,6 @@ def read_roots(files: Iterable[Path]) -> list[x509.Certificate]:
 def as_pem(roots: Iterable[x509.Certificate]) -> bytes:
     """Return a bundle of certificates. Unlike a copy of their file, it cannot carry a private key to the hosts."""
     return b"".join(root.public_bytes(Encoding.PEM) for root in roots)
-
-
-def load_as_external(file: Path) -> LoadedNode:
-    """Load a node as it will be after the switch, so that its certificate and key need not be here."""
-    text = read_text(file)
-    return load_node(file, text=None if is_external(text) else as_external(text, ()))
 
 
 def external_changes(node: LoadedNode, roots: list[x509.Certificate], patterns: Pair) -> Changes:

@@ -39,8 +39,10 @@ from ticketing.operate.config.directory import gitignore
 from ticketing.operate.config.directory.find import is_running, node_files
 from ticketing.operate.config.directory.templates import admin_toml, client_toml, node_toml
 from ticketing.operate.config.external import Pair
+from ticketing.operate.config.identity import new_cluster_id
 from ticketing.operate.config.models import RECOVER_WITH_DEFAULT
 from ticketing.operate.config.topology import certificate_hosts, parse_host, size_error
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.settings import NodeSpec
 from ticketing.server.node.state.initial import FIRST_TOKEN_MAX
 from ticketing.server.node.state_files import PERMIT
@@ -68,6 +70,13 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """Where the hosts keep certificates from an external CA. With None, the cluster gets a CA of its own."""
     roots: bytes = b""
     """The certificates of that external CA."""
+    certificate_names: tuple[str, ...] = ()
+    """Further DNS names and IP addresses for every node's certificate."""
+    cluster_version: int = FINISHED
+    cluster_id: str = ""
+    """Empty for a throwaway cluster, so that a running program accepts the next one on the same ports."""
+    client_id: bool = True
+    """Whether `client.toml` gets the ID too."""
 
 
 def plan_cluster(
@@ -79,12 +88,14 @@ def plan_cluster(
     first_token: int = 0,
     permit: bool = True,
     auth: bool = True,
+    client_id: bool = True,
     now_ms: int,
 ) -> Cluster:
-    """Choose addresses and secrets for a new cluster, or raise `ConfigError` with every invalid option.
+    """Choose an ID, addresses and secrets for a new cluster, or raise `ConfigError` with every invalid option.
 
     With `hosts`, all nodes use the same ports. Otherwise they use consecutive ports on loopback. TLS defaults
-    to on unless the nodes are on loopback.
+    to on unless the nodes are on loopback. Without `client_id`, `client.toml` omits the ID, which the libraries of
+    2.0 reject.
     """
     problems: list[Problem] = []
     if error := size_error(nodes):
@@ -113,7 +124,7 @@ def plan_cluster(
         _node_spec(f"node-{n}", host, port, standalone=nodes == 1)
         for n, (host, port) in enumerate(zip(names, ports, strict=True), start=1)
     )
-    return make_cluster(
+    cluster = make_cluster(
         places,
         tls=any(not is_loopback(host) for host in names) if tls is None else tls,
         first_token=first_token,
@@ -121,6 +132,7 @@ def plan_cluster(
         auth=auth,
         now_ms=now_ms,
     )
+    return msgspec.structs.replace(cluster, cluster_id=new_cluster_id(), client_id=client_id)
 
 
 def make_cluster(
@@ -132,7 +144,7 @@ def make_cluster(
     auth: bool = True,
     now_ms: int,
 ) -> Cluster:
-    """Generate the secrets for a cluster of the given nodes. Without `auth`, clients need no token."""
+    """Generate the secrets for a cluster of the given nodes, but no ID. Without `auth`, clients need no token."""
     return Cluster(
         places=tuple(places),
         tls=tls,
@@ -194,12 +206,21 @@ def _write_all(cluster: Cluster, folder: Path) -> None:
     write_secret(folder / gitignore.FILE, gitignore.EVERYTHING)
     write_secret(
         folder / CLIENT_FILE,
-        client_toml(cluster.places, token=cluster.client_token, tls=cluster.tls).encode(),
+        client_toml(
+            cluster.places,
+            token=cluster.client_token,
+            tls=cluster.tls,
+            cluster_id=cluster.cluster_id if cluster.client_id else "",
+        ).encode(),
     )
     write_secret(
         folder / ADMIN_FILE,
         admin_toml(
-            cluster.places, token=cluster.admin_token, tls=cluster.tls, ssh_user=cluster.ssh_user
+            cluster.places,
+            token=cluster.admin_token,
+            tls=cluster.tls,
+            ssh_user=cluster.ssh_user,
+            cluster_id=cluster.cluster_id,
         ).encode(),
     )
     for node in cluster.places:
@@ -225,7 +246,8 @@ def _write_certificates(cluster: Cluster, folder: Path) -> None:
     write_secret(folder / CA_FOLDER / "ca.pem", ca.certificate)
     write_secret(folder / CA_FOLDER / "ca.key", ca.key)
     for node in cluster.places:
-        pair = make_node_certificate(ca, node.name, certificate_hosts(node), now)
+        names = dict.fromkeys((*certificate_hosts(node), *cluster.certificate_names))
+        pair = make_node_certificate(ca, node.name, list(names), now)
         home = folder / node.name / TLS_FOLDER
         make_folder(home)
         write_secret(home / "ca.pem", ca.certificate)
@@ -271,6 +293,8 @@ def _node_file(cluster: Cluster, node: NodeSpec) -> str:
         name=cluster.name,
         tls=cluster.tls,
         insecure=exposed and not cluster.tls,
+        cluster_version=cluster.cluster_version,
+        cluster_id=cluster.cluster_id,
         external=cluster.external,
     )
 

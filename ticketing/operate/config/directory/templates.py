@@ -10,7 +10,6 @@ from ticketing.common.inputs.layout import REMOTE_FOLDER
 from ticketing.operate.config.external import Pair, as_external
 from ticketing.operate.config.models import ClusterTable, NodeFile, NodeTable
 from ticketing.operate.config.topology import node_addresses, wildcard_listeners
-from ticketing.protocol.releases import FINISHED
 from ticketing.server.node.settings import NodeSpec
 
 _FILE = NodeFile(node=NodeTable(place=""), cluster=ClusterTable(nodes=()))
@@ -34,6 +33,8 @@ def node_toml(
     name: str,
     tls: bool,
     insecure: bool,
+    cluster_version: int,
+    cluster_id: str,
     external: Pair | None = None,
 ) -> str:
     """Render the `node.toml` of `node`. An empty client token disables client authentication."""
@@ -66,8 +67,8 @@ def node_toml(
 {_INSECURE if insecure else ""}
 # This section must be identical on all nodes.
 [cluster]
-# Version 2 allows weights. `ticketing finish-upgrade` raises this number.
-{_keys(cluster_version=FINISHED)}
+# Decides which features the nodes use. `ticketing finish-upgrade` raises this number.
+{_keys(cluster_version=cluster_version)}{_id_paragraph(cluster_id, "It must never change.")}
 # A label that `ticketing status`, `ticketing top` and every confirmation show.
 {"" if name else "# "}{_keys(name=name or "production")}
 # The leader grants locks only while a majority of wall clocks are within half of this value of its own.
@@ -129,7 +130,7 @@ def node_toml(
     return text if external is None else as_external(text, external)
 
 
-def client_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
+def client_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool, cluster_id: str = "") -> str:
     """Render `client.toml`."""
     return f"""\
 # Connection settings for applications and `ticketing acquire`. Copy this file, and the CA file that `tls`
@@ -140,10 +141,12 @@ def client_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool) -> str:
 # One of the nodes' client_tokens. To keep it in a separate file, use token_file.
 {_keys(token=token)}
 # "off", "system-roots", a CA file relative to this file, or (for tests only) "insecure-skip-verify".
-{_keys(tls="ca/ca.pem" if tls else "off")}"""
+{_keys(tls="ca/ca.pem" if tls else "off")}{_id_paragraph(cluster_id, "The libraries of 2.0 reject this key.")}"""
 
 
-def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool, ssh_user: str = "") -> str:
+def admin_toml(
+    nodes: Sequence[NodeSpec], *, token: str, tls: bool, ssh_user: str = "", cluster_id: str = ""
+) -> str:
     """Render `admin.toml`."""
     prefix = "" if ssh_user else "# "
     entries = "\n".join(
@@ -158,7 +161,7 @@ def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool, ssh_user: st
 # The nodes' admin_token. To keep it in a separate file, use token_file.
 {_keys(token=token)}
 # Takes the same values as in client.toml.
-{_keys(tls="ca/ca.pem" if tls else "off")}
+{_keys(tls="ca/ca.pem" if tls else "off")}{_id_paragraph(cluster_id, "It equals the one in node.toml.")}
 # `ticketing config push` copies the files of each node that has `ssh` set to {REMOTE_FOLDER}/NAME on its
 # host. Set `directory` next to `ssh` for another path.
 {entries}
@@ -168,6 +171,10 @@ def admin_toml(nodes: Sequence[NodeSpec], *, token: str, tls: bool, ssh_user: st
 
 # Use `sudo -n` on the hosts. This is needed unless you log in as root or as the owner.
 {prefix}{_keys(sudo=ssh_user not in ("", "root", PushTable().owner))}"""
+
+
+def _id_paragraph(cluster_id: str, remark: str) -> str:
+    return cluster_id and f"\n# Tells this cluster from any other. {remark}\n{_keys(cluster_id=cluster_id)}"
 
 
 def _defaults(table: object, *keys: str) -> str:
