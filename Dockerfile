@@ -11,6 +11,10 @@ COPY . /src
 RUN TICKETING_COMPILE=$([ "$COMPILE" = 0 ] && echo 0 || echo all) /opt/ticketing/bin/pip install /src
 
 FROM python:3.15-slim
+# The base image has no bytecode for the standard library, and the user cannot write any. Without this step, every
+# command would compile the modules that it imports. The excluded folders hold tests, some with invalid syntax.
+RUN python -m compileall -q -j 0 -x '/(site-packages|test|idle_test)/' \
+    "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/ticketing /opt/ticketing
 RUN useradd --uid 10001 --user-group --create-home --home-dir /node --shell /usr/sbin/nologin ticketing
 ENV PATH=/opt/ticketing/bin:$PATH
