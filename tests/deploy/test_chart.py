@@ -28,7 +28,7 @@ EVERYTHING = (
     "imagePullSecrets[0].name=pull,nodeSelector.pool=a,tolerations[0].operator=Exists,settings.limits.keys=2000000,"
     "credentials.existingSecret=tokens,tls.existingSecret=certificate,networkPolicy.enabled=true,"
     "gateway.enabled=true,gateway.tlsSecret=https,monitoring.enabled=true,monitoring.labels.release=prometheus,"
-    "watchWorkerShutdown=true"
+    "watchWorkerShutdown=true,tls.roots.configMap=roots"
 )
 
 
@@ -47,6 +47,11 @@ def objects(*arguments, **options):
     done = template(*arguments, **options)
     assert done.returncode == 0, done.stderr
     return {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(done.stdout)}
+
+
+def pod_specs(found):
+    kinds = ("Pod", "Deployment", "StatefulSet")
+    return [item["spec"].get("template", item)["spec"] for (kind, _), item in found.items() if kind in kinds]
 
 
 def admin_values(found):
@@ -134,6 +139,42 @@ def test_hook_reads_the_longest_wait_from_its_pod(monkeypatch, values, grace_s, 
     assert Workload("shop", "ticketing").pod(1).spare_s == wait_s
 
 
+@pytest.mark.parametrize(
+    ("roots", "source"),
+    [
+        ("tls.roots.configMap=roots", ("configMap", "roots", "ca.crt")),
+        ("tls.roots.secret=roots,tls.roots.key=bundle.pem", ("secret", "roots", "bundle.pem")),
+    ],
+)
+def test_a_bundle_of_roots_replaces_the_ca_of_the_secret(roots, source):
+    pods = pod_specs(objects(f"tls.existingSecret=own,{roots}"))
+    nodes, admin = (volume for pod in pods for volume in pod["volumes"] if volume["name"] == "tls")
+    assert nodes == admin
+    files = {
+        item["path"]: (kind, each["name"], item["key"])
+        for entry in nodes["projected"]["sources"]
+        for kind, each in entry.items()
+        for item in each["items"]
+    }
+    assert files == {"ca.crt": source} | {name: ("secret", "own", name) for name in ("tls.crt", "tls.key")}
+
+
+def test_the_reused_values_of_2_0_render_the_same_pods():
+    own = "tls.existingSecret=own"
+    assert pod_specs(objects(f"{own},tls.roots=null,openShift=null")) == pod_specs(objects(own))
+
+
+def test_the_switch_for_openshift_works_in_an_umbrella_chart(tmp_path):
+    """Helm ignores an umbrella chart's null, and restores the default."""
+    shutil.copytree(CHART, tmp_path / "charts/ticketing")
+    umbrella = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(umbrella))
+    values = {"image": "any", "openShift": True, "gateway": {"enabled": True}}
+    (tmp_path / "values.yaml").write_text(json.dumps({"ticketing": values}))
+    keys = [set(pod["securityContext"]) for pod in pod_specs(objects(chart=tmp_path))]
+    assert keys == [{"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}] * 4
+
+
 def test_optional_objects_have_the_values():
     found = objects(f"{EVERYTHING},networkPolicy.clients=null")
     assert found["PrometheusRule", "ticketing"]["spec"] == yaml.safe_load(
@@ -161,6 +202,9 @@ def test_optional_objects_have_the_values():
         ("tls.existingSecret=own,gateway.enabled=true", "gateway.tlsSecret"),
         ("gateway.enabled=true,gateway.tlsSecret=ticketing-gateway", "gateway.tlsSecret cannot be"),
         ("tls.existingSecret=ticketing-nodes", "tls.existingSecret cannot be"),
+        ("tls.roots.configMap=roots", "set tls.existingSecret"),
+        ("tls.existingSecret=own,tls.roots.configMap=a,tls.roots.secret=b", "remove one of the two"),
+        ("tls.existingSecret=own,tls.roots.secret=ticketing-client", "tls.roots.secret cannot be"),
         ("credentials.existingSecret=ticketing-client", "credentials.existingSecret cannot be"),
         (f"fullnameOverride={'a' * 47}", "fullnameOverride"),
     ],

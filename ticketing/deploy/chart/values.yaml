@@ -53,7 +53,9 @@ priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
 
-# Applies to every pod. Where the platform assigns users, as on OpenShift, set the three ids to null.
+# Leaves runAsUser, runAsGroup and fsGroup out of podSecurityContext, because OpenShift assigns them.
+openShift: false
+# Applies to every pod.
 podSecurityContext:
   runAsUser: 10001
   runAsGroup: 10001
@@ -76,6 +78,12 @@ tls:
   # A Secret with the keys tls.crt, tls.key and ca.crt, as cert-manager writes it. Set it at the first install or never.
   # If this is empty, the admin pod creates a CA.
   existingSecret: ""
+  # A bundle of root certificates that replaces ca.crt of that Secret. Use it if the issuer is an intermediate CA whose
+  # root cert-manager does not have. Name either a ConfigMap or a Secret, and its key. A change restarts the pods.
+  roots:
+    configMap: ""
+    secret: ""
+    key: ca.crt
 
 # The pod that maintains the Secrets and certificates, and in which operators run commands.
 admin:

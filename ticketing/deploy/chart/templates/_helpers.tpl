@@ -39,7 +39,11 @@ labels:
 {{- $values := (first .).Values -}}
 # Service links would add TICKETING_* environment variables.
 enableServiceLinks: false
+{{- if $values.openShift }}
+securityContext: {{ omit ($values.podSecurityContext | default dict) "runAsUser" "runAsGroup" "fsGroup" | toJson }}
+{{- else }}
 securityContext: {{ toJson $values.podSecurityContext }}
+{{- end }}
 {{- with $values.imagePullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}
@@ -77,8 +81,26 @@ securityContext:
 {{- end }}
 
 {{- define "ticketing.tlsVolume" -}}
-{{- with .Values.tls.existingSecret -}}
+{{- /* `helm upgrade --reuse-values` does not add the defaults of a newer chart. */ -}}
+{{- $roots := .Values.tls.roots | default dict -}}
+{{- $bundle := or $roots.configMap $roots.secret -}}
+{{- if and $roots.configMap $roots.secret -}}
+{{- fail "tls.roots names both a ConfigMap and a Secret, but the nodes read one bundle; remove one of the two" -}}
+{{- else if and $bundle (not .Values.tls.existingSecret) -}}
+{{- fail "tls.roots has no effect, because the cluster has its own CA; set tls.existingSecret at the first install, or remove tls.roots" -}}
+{{- else if $bundle -}}
 - name: tls
-  secret: {secretName: {{ quote . }}, defaultMode: 0440}
+  projected:
+    defaultMode: 0440
+    sources:
+      - secret:
+          name: {{ quote .Values.tls.existingSecret }}
+          items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+      - {{ ternary "secret" "configMap" (empty $roots.configMap) }}:
+          name: {{ quote $bundle }}
+          items: [{key: {{ $roots.key | default "ca.crt" | quote }}, path: ca.crt}]
+{{- else if .Values.tls.existingSecret -}}
+- name: tls
+  secret: {secretName: {{ quote .Values.tls.existingSecret }}, defaultMode: 0440}
 {{- end }}
 {{- end }}

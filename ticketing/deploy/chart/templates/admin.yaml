@@ -1,7 +1,7 @@
 {{- $name := include "ticketing.name" . }}
 {{- $admin := list . "admin" }}
 {{- $secrets := list "cluster" "nodes" "client" }}
-{{- $usersSecrets := dict "tls.existingSecret" .Values.tls.existingSecret "credentials.existingSecret" .Values.credentials.existingSecret }}
+{{- $usersSecrets := dict "tls.existingSecret" .Values.tls.existingSecret "credentials.existingSecret" .Values.credentials.existingSecret "tls.roots.secret" (.Values.tls.roots | default dict).secret }}
 {{- if .Values.gateway.enabled }}
 {{- $secrets = append $secrets "gateway" }}
 {{- $_ := set $usersSecrets "gateway.tlsSecret" .Values.gateway.tlsSecret }}
