@@ -25,7 +25,7 @@ import { adopt, inspect, watch } from "./inspection.js";
 import { Access } from "./net/access.js";
 import { findConfig } from "./net/config.js";
 import { SEARCH_MS } from "./net/pool.js";
-import type { SettingsSource } from "./net/settings.js";
+import type { FoundSettings, SettingsSource } from "./net/settings.js";
 import { claimRun } from "./once.js";
 import type {
   Abortable,
@@ -56,7 +56,7 @@ export type OnceResult<T> =
 const BROKER_OPTIONS = ["addrs", "token", "tls", "name", "logger", "onEvent", "allowFutureDomain"];
 
 /** How `fromConfig` tells the constructor where the settings came from. */
-const sources = new WeakMap<BrokerOptions, SettingsSource>();
+const sources = new WeakMap<BrokerOptions, { read: SettingsSource; found: FoundSettings }>();
 
 /**
  * The connections to one cluster. Create one for the whole process.
@@ -92,8 +92,9 @@ export class TicketBroker {
       for (const level of ["info", "warn"] as const) checkFunction(`logger.${level}`, logger?.[level]);
     }
     const telemetry = new Telemetry(logger, onEvent);
+    const source = sources.get(options);
     this.#client = new Client({
-      access: new Access(options, sources.get(options), telemetry),
+      access: new Access(source?.found ?? options, source?.read, telemetry),
       hello: encodeHello(`${name || basename(process.argv[1] ?? "node")} ${hostname()} ${process.pid}`),
       allowFutureDomain: checkFlag("allowFutureDomain", options.allowFutureDomain, false),
       telemetry,
@@ -106,7 +107,7 @@ export class TicketBroker {
    *
    * It starts to connect in the background.
    * It reads the file again before each connection attempt, and so picks up a new token, CA or address list.
-   * It ignores a file that lists no known address of its cluster, and warns, because that may be another cluster's file.
+   * It uses only nodes with the file's `cluster_id`, and ignores a changed file of another cluster, with a warning.
    *
    * @throws TicketError `invalid_input` for a missing or invalid file, or `io` for an unusable CA file.
    */
@@ -115,8 +116,9 @@ export class TicketBroker {
     const { path, ...rest } = options;
     if (path !== undefined && typeof path !== "string") throw invalid("path", path, "a string");
     const read = await findConfig(path, rest);
-    const complete = { ...rest, ...(await read()) };
-    sources.set(complete, read);
+    const found = await read();
+    const complete = { ...rest, addrs: found.addrs };
+    sources.set(complete, { read, found });
     return new TicketBroker(complete);
   }
 

@@ -59,6 +59,29 @@ test("options override variables, which override the file", async (context) => {
   );
 });
 
+test("the file's cluster ID counts only with the file's addresses", async (context) => {
+  const here = folderWith(context, { "client.toml": 'addrs = "a"\ncluster_id = "0123456789ab"' });
+  const idWith = async (options: object, env: NodeJS.ProcessEnv) =>
+    (await (await findConfig(here, options, env))()).clusterId;
+  assert.equal(await idWith({ token: "option" }, {}), "0123456789ab");
+  assert.equal(await idWith({ addrs: "a" }, {}), undefined);
+  assert.equal(await idWith({}, { TICKETING_ADDRS: "a" }), undefined);
+});
+
+test("a path that names nothing is an error, and selects no other file", async (context) => {
+  const here = folderWith(context, { "client.toml": 'addrs = "a"', "empty/other": "" });
+  for (const name of ["clinet.toml", "missing/client.toml", "empty"]) {
+    for (const more of [{}, { TICKETING_ADDRS: "b" }]) {
+      for (const read of [
+        await findConfig(name, {}, { TICKETING_CONFIG: here, ...more }, here),
+        await findConfig(undefined, {}, { TICKETING_CONFIG: name, ...more }, here),
+      ]) {
+        await assert.rejects(read(), { kind: "invalid_input", message: new RegExp(name) });
+      }
+    }
+  }
+});
+
 test("variables alone are enough", async (context) => {
   const read = await findConfig(undefined, {}, { TICKETING_ADDRS: "a,b" }, folderWith(context, {}));
   assert.deepEqual(await read(), { addrs: "a,b", token: undefined, tls: undefined });
@@ -71,6 +94,7 @@ test("an invalid file is named with its problem, but never with its token", asyn
     'addrs = ["a"]\ntls = true': /tls is not a string/,
     'addrs = ["a"]\ntoken = "secret"\ntoken_file = "t"': /both token and token_file/,
     'token = "secret"': /invalid addrs/,
+    'addrs = ["a"]\ncluster_id = "secret"': /cluster_id is not a string of 12/,
     "token = \u201csecret\u201d": /line 1, column 9 is not valid TOML/,
     'addrs = ["a"]\ntoken_file = "client.toml/t"': /cannot read its token_file/,
     [`${"a.".repeat(100_000)}a = 1`]: /"a" is not one of/,
@@ -109,7 +133,7 @@ test("a changed file counts only if it shares an address with the cluster", asyn
   const errors: string[] = [];
   const telemetry = { warnAlways: (line: string) => errors.push(line) } as unknown as Telemetry;
   const access = new Access(await read(), read, telemetry);
-  access.learn("announced:1");
+  access.identity.learn("announced:1");
   for (const [addrs, followed] of [
     ["b:1", "a:1"],
     ["b:1", "a:1"],
@@ -155,13 +179,15 @@ interface Vector {
   files: Record<string, string | { hex: string }>;
   addrs?: string[];
   token?: string;
+  cluster_id?: string;
   tls?: string | { file: string };
   error?: string;
 }
 
 const vectors = join(__dirname, "../../../../tests/conformance/vectors/client_toml.json");
-for (const { name, files, addrs, token, tls, error } of JSON.parse(readFileSync(vectors, "utf8"))
-  .cases as Vector[]) {
+for (const { name, files, addrs, token, tls, cluster_id: id, error } of JSON.parse(
+  readFileSync(vectors, "utf8"),
+).cases as Vector[]) {
   test(`shared vector: ${name}`, async (context) => {
     const contents = Object.entries(files).map(([file, text]) => [
       file,
@@ -170,7 +196,8 @@ for (const { name, files, addrs, token, tls, error } of JSON.parse(readFileSync(
     const here = folderWith(context, Object.fromEntries(contents));
     const read = await findConfig(here, {}, {});
     if (error === undefined) {
-      const found = await read();
+      const { clusterId, ...found } = await read();
+      assert.equal(clusterId, id || undefined);
       const mode = typeof tls === "object" ? { caFile: join(here, tls.file) } : tls;
       assert.deepEqual({ ...found, token: trim(found.token ?? "") }, { addrs, token, tls: mode });
     } else {

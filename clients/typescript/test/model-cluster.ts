@@ -12,7 +12,7 @@ interface Request {
   readonly key: string;
 }
 
-const FIELD_BYTES: Record<string, number> = { W: 30, R: 8, C: 8, X: 10, I: 24, H: 0, F: 0 };
+const FIELD_BYTES: Record<string, number> = { W: 30, R: 8, C: 8, X: 10, I: 24, H: 0, F: 0, O: 0 };
 
 function reply(socket: Socket, opcode: string, ids: bigint[], key: string): void {
   const fields = Buffer.alloc(8 * ids.length + (opcode === "G" ? 4 : 0));
@@ -37,6 +37,8 @@ export class ModelCluster {
   #leader = 0;
   #lastToken = 0n;
 
+  constructor(private readonly clusterId?: string) {}
+
   async start(): Promise<void> {
     for (const node of [0, 1, 2]) {
       const server = createServer({ noDelay: true }, (socket) => this.#accept(socket, node));
@@ -49,6 +51,13 @@ export class ModelCluster {
   stop(): void {
     for (const socket of this.sockets.keys()) socket.destroy();
     for (const server of this.#servers) server.close();
+  }
+
+  /** Stops the leader for good. The next node leads, and tells only those who connect to it. */
+  crashLeader(): void {
+    this.#servers[this.#leader]?.close();
+    for (const [socket, node] of this.sockets) if (node === this.#leader) socket.destroy();
+    this.#leader = (this.#leader + 1) % 3;
   }
 
   /** Ends every wait, which the model never does by itself. */
@@ -74,8 +83,9 @@ export class ModelCluster {
       () => socket.writable && this.sockets.has(socket) && socket.write("\n"),
       1000,
     );
+    const id = this.clusterId ? `+u=${this.clusterId}` : "";
     socket.write(
-      `TICKETING/1+x+w+r+i+m+f+c+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`,
+      `TICKETING/1+x+w+r+i+m+f+c${id}+d=1.0000000000000000+n=${this.addresses[node]} 0123456789abcdef\n`,
     );
     socket.on("error", () => {});
     socket.on("close", () => {
@@ -93,6 +103,8 @@ export class ModelCluster {
         if (opcode === "") {
           this.sockets.set(socket, node);
           socket.write(`L${this.addresses[this.#leader]}\n`);
+        } else if (opcode === "O") {
+          socket.write(`O${this.addresses.join(" ")}\n`);
         } else if (!"HF".includes(opcode)) {
           const request = {
             socket,

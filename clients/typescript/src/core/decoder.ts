@@ -49,7 +49,13 @@ export interface Notice {
   readonly text: string;
 }
 
-export type Reply = Answer | Notice;
+/** The client addresses of all nodes in the sender's node list. */
+export interface Members {
+  readonly type: "members";
+  readonly addresses: readonly string[];
+}
+
+export type Reply = Answer | Notice | Members;
 
 interface Layout {
   readonly fieldBytes: number;
@@ -61,6 +67,9 @@ interface Layout {
 const NEWLINE = 0x0a;
 const STATE_BYTES_MAX = 32 * 1024;
 const NOTICE_BYTES_MAX = 120;
+const MEMBERS_MAX = 15;
+/** With its opcode and newline, the frame has at most 2,048 bytes. */
+const MEMBERS_BYTES_MAX = 2046;
 const HOLDER_FIELDS = 9;
 const MASK_DIGITS_MAX = 2500;
 
@@ -138,6 +147,14 @@ function notice(type: Notice["type"], isValid: (text: string) => boolean): Layou
   };
 }
 
+function readMembers(_bytes: Buffer, _at: number, text: string): Members {
+  const addresses = text.split(" ");
+  if (addresses.length > MEMBERS_MAX || !addresses.every(isWireAddress)) {
+    throw malformed(`the list of members ${quote(text)}`);
+  }
+  return { type: "members", addresses };
+}
+
 function decimal(text: string | undefined): bigint {
   if (text === undefined || !/^\d{1,20}$/.test(text) || BigInt(text) >> 64n) {
     throw malformed(`a key state with the number ${quote(text)}`);
@@ -213,6 +230,7 @@ const LAYOUTS: Readonly<Record<string, Layout>> = {
   S: { fieldBytes: 8, textBytesMax: STATE_BYTES_MAX, read: readState },
   L: notice("leader", isWireAddress),
   M: notice("moved", isWireAddress),
+  O: { fieldBytes: 0, textBytesMax: MEMBERS_BYTES_MAX, read: readMembers },
   E: notice("error", (text) => /^[ -~]+$/.test(text)),
 };
 

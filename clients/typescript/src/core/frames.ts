@@ -106,3 +106,8 @@ export function encodeHello(name: string): Buffer {
 export function encodeReadsQueueFull(): Buffer {
   return frame("F", 0, "");
 }
+
+/** Asks for the members' addresses, now and after each change. A node without a cluster ID would close the session. */
+export function encodeMembersRequest(): Buffer {
+  return frame("O", 0, "");
+}

@@ -3,6 +3,7 @@ import { isWireAddress } from "./address.js";
 import type { Domain } from "./domain.js";
 import { malformed, quote, TicketError } from "./errors.js";
 import { TOKEN_LIMIT } from "./frames.js";
+import { isClusterId } from "./identity.js";
 
 export const LINE_BYTES_MAX = 256;
 const NONCE_LENGTH_MIN = 16;
@@ -18,6 +19,8 @@ export interface Banner {
   readonly domain: Domain | undefined;
   /** The address that the node advertises, which leader hints use. Empty only if it is not supported. */
   readonly node: string;
+  /** Absent if the node's configuration has none. */
+  readonly clusterId: string | undefined;
   readonly nonce: string;
 }
 
@@ -32,8 +35,13 @@ export function parseBanner(line: string): Banner {
   const [, head, nonce] = /^TICKETING\/(\S*) (.*)$/s.exec(line) ?? [];
   if (head === undefined || nonce === undefined || nonce.length < NONCE_LENGTH_MIN) throw invalid();
   const fields = head.split("+").slice(1);
-  const value = (name: string) => fields.find((field) => field.startsWith(`${name}=`))?.slice(2);
-  const [text, node] = [value("d"), value("n")];
+  const value = (name: string) => {
+    const [first, second] = fields.filter((field) => field.startsWith(`${name}=`));
+    if (second !== undefined) throw invalid();
+    return first?.slice(2);
+  };
+  const [text, node, clusterId] = [value("d"), value("n"), value("u")];
+  if (clusterId !== undefined && !isClusterId(clusterId)) throw invalid();
   if (node !== undefined && !isWireAddress(node)) throw invalid();
   let domain: Domain | undefined;
   if (text !== undefined) {
@@ -46,6 +54,7 @@ export function parseBanner(line: string): Banner {
     leaderless: fields.includes("o"),
     domain,
     node: node ?? "",
+    clusterId,
     nonce,
   };
 }

@@ -6,10 +6,11 @@ import { isUint8Array } from "node:util/types";
 import { type Address, parseAddresses, trim } from "../core/address.js";
 import { invalid } from "../core/checks.js";
 import { InvalidInputError, messageOf, TicketError } from "../core/errors.js";
+import { ClusterIdentity, type Description } from "../core/identity.js";
 import type { Telemetry } from "../runtime/telemetry.js";
 import { within } from "../runtime/waiting.js";
 import { readText, readTextSync, withoutSecrets } from "./files.js";
-import { type ConnectionSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
+import { type FoundSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
 
 export interface Tls {
   readonly context: SecureContext;
@@ -26,27 +27,27 @@ const SYSTEM_BUNDLES = [
   "/etc/ssl/cert.pem",
 ];
 
-const KNOWN_MAX = 64;
-
 /** The addresses, client token and TLS context, which follow the files that they came from. */
 export class Access {
   addresses: readonly Address[];
   token: string;
   tls: Tls | undefined;
+  readonly identity: ClusterIdentity;
+  /** Called when a changed file has given the broker another cluster ID. */
+  onNewId = () => {};
   #mode: Mode;
   #ca: string | undefined;
   #refreshing: Promise<void> | undefined;
   #problem = "";
-  /** The cluster's earlier and announced addresses, oldest first. */
-  readonly #known = new Set<string>();
 
   constructor(
-    settings: ConnectionSettings,
+    settings: FoundSettings,
     private readonly reread: SettingsSource | undefined,
     private readonly telemetry: Telemetry,
   ) {
     this.addresses = parseAddresses(settings.addrs);
     this.token = checkToken(settings.token ?? "");
+    this.identity = new ClusterIdentity(describe(this.addresses, this.token, settings.clusterId));
     this.#mode = checkMode(settings.tls ?? "off");
     const mode = this.#mode;
     try {
@@ -62,14 +63,6 @@ export class Access {
   /** Names the TLS setting for an error message. */
   get tlsSetting(): string {
     return this.reread?.tlsFile ? `tls in ${this.reread.tlsFile}` : "tls";
-  }
-
-  /** Records an address of the cluster. The wire names no cluster, so a changed file must share one. */
-  learn(address: string): void {
-    this.#known.delete(address);
-    this.#known.add(address);
-    const [oldest = ""] = this.#known;
-    if (this.#known.size > KNOWN_MAX) this.#known.delete(oldest);
   }
 
   /** Reads the files again, and waits at most `ms` for that. An unusable file changes nothing. */
@@ -90,31 +83,32 @@ export class Access {
   async #reload(): Promise<void> {
     const settings = await this.reread?.();
     const addresses = settings ? parseAddresses(settings.addrs) : this.addresses;
-    const [present, listed] = [this.addresses.map(({ text }) => text), addresses.map(({ text }) => text)];
-    if (!listed.some((address) => present.includes(address) || this.#known.has(address))) {
-      this.#keep(
-        `the configuration now lists ${listed.join(", ")}, and none of these is a known address of this cluster; ` +
-          "restart the program to move it to another cluster",
-        (line) => this.telemetry.warnAlways(line),
-      );
-      return;
-    }
+    const token = settings ? checkToken(settings.token ?? "") : this.token;
+    const described = describe(addresses, token, settings?.clusterId);
     const offered = settings?.tls ?? "off";
     // A changed file must not weaken TLS.
     const mode = offered === "off" || offered === "insecure-skip-verify" ? this.#mode : checkMode(offered);
+    const ca = isFile(mode)
+      ? await readText(mode.caFile).catch((cause) => Promise.reject(unusable(mode, cause, this.tlsSetting)))
+      : inlineCa(mode);
+    // A handshake can set the expected ID at any await, so none may follow this check.
+    const objection = this.identity.objectionToFile(described);
+    if (objection) {
+      this.#keep(objection, (line) => this.telemetry.warnAlways(line));
+      return;
+    }
     try {
-      const ca = isFile(mode) ? await readText(mode.caFile) : inlineCa(mode);
       if (ca === undefined ? mode !== this.#mode : ca !== this.#ca) this.#useTls(mode, ca);
     } catch (cause) {
       throw unusable(mode, cause, this.tlsSetting);
     }
     this.#mode = mode;
-    if (settings) {
-      for (const address of present) this.learn(address);
-      this.addresses = addresses;
-      this.token = checkToken(settings.token ?? "");
-    }
+    this.addresses = addresses;
+    this.token = token;
     this.#problem = "";
+    const { expected } = this.identity;
+    this.identity.acceptFile(described);
+    if (this.identity.expected !== expected) this.onNewId();
   }
 
   #useTls(mode: Mode, ca: string | undefined): void {
@@ -126,6 +120,10 @@ export class Access {
     this.tls = { context, verify: mode !== "insecure-skip-verify" };
     this.#ca = ca;
   }
+}
+
+function describe(addresses: readonly Address[], token: string, clusterId: string | undefined): Description {
+  return { addresses: addresses.map(({ text }) => text), token, clusterId };
 }
 
 /** Removes padding, unless the token consists of nothing else. */

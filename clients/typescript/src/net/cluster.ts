@@ -1,7 +1,7 @@
 import type { Grant } from "../core/decoder.js";
 import { type Domain, isFarAhead, judgeDomain } from "../core/domain.js";
 import { brokerClosed, TicketError } from "../core/errors.js";
-import { freezes, noticeFreeze } from "../runtime/alarms.js";
+import { Alarm, freezes, noticeFreeze } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
 import { wallMs } from "../runtime/host.js";
 import type { Telemetry } from "../runtime/telemetry.js";
@@ -31,6 +31,9 @@ export class Cluster {
   readonly #pool: Pool;
   readonly #sessions = new Map<Session, Link>();
   readonly #sessionEvents: SessionEvents;
+  readonly #searchEnd = new Alarm(() => this.#update());
+  /** Whether the search has ended without a leader, which is still missing. */
+  #searchFailed = false;
   #domain: Domain | undefined;
   #leader: string | undefined;
   /** The session with the leader. It changes rarely, so that a caller's requests stay in order. */
@@ -52,6 +55,13 @@ export class Cluster {
         this.#hear(session, leader);
         this.#update();
       },
+      listedMembers: (session) => {
+        // The leader's list is the best. A follower may have missed a change.
+        if (this.leads(session) || !this.#inDomain().some((other) => this.leads(other))) {
+          this.#learnMembers(session);
+        }
+        if (!this.#route) this.#update();
+      },
       notLeader: (session) => {
         // Every waiter gets this reply, and an update visits every waiter, so only the first may cause one.
         const led = this.leads(session);
@@ -70,6 +80,13 @@ export class Cluster {
       failed: (link, error) => this.#failed(link, error),
       changed: () => this.#update(),
     });
+    options.access.onNewId = () => {
+      for (const session of [...this.#sessions.keys()]) {
+        if (options.access.identity.isForeign(session.clusterId)) {
+          session.fail("the configuration describes a rebuilt cluster now");
+        }
+      }
+    };
   }
 
   get domain(): string | undefined {
@@ -92,23 +109,23 @@ export class Cluster {
   leaderSession(time: number, freezesBefore = Infinity): Session | undefined {
     if (this.#route?.inDoubt(time)) this.#update();
     if (this.#route || freezes.count <= freezesBefore) return this.#route;
-    return this.#members().findLast((session) => this.leads(session) && !session.isQuiet(time));
+    return this.#inDomain().findLast((session) => this.leads(session) && !session.isQuiet(time));
   }
 
   /** A session with the leader, even one in doubt. */
   lastResort(time: number): Session | undefined {
-    return this.leaderSession(time) ?? this.#members().findLast((session) => this.leads(session));
+    return this.leaderSession(time) ?? this.#inDomain().findLast((session) => this.leads(session));
   }
 
   /** Whether a wait that started at `began` lacks the leader only because a handshake was frozen. */
   awaitsProof(began: number): boolean {
-    return this.#members().some((session) => this.leads(session) && session.lackedOnlyProof(began));
+    return this.#inDomain().some((session) => this.leads(session) && session.lackedOnlyProof(began));
   }
 
   /** Like `leaderSession`, but while no leader is known the nodes take turns, because one of them may lead. */
   anySession(time: number, freezesBefore: number): Session | undefined {
     if (this.#leader !== undefined) return this.leaderSession(time, freezesBefore);
-    const usable = this.#members().filter((session) => !session.inDoubt(time));
+    const usable = this.#inDomain().filter((session) => !session.inDoubt(time));
     return usable[this.#turn++ % usable.length];
   }
 
@@ -145,7 +162,7 @@ export class Cluster {
   }
 
   #leaderNamed(): boolean {
-    return this.#members().some((session) => session.hint !== undefined);
+    return this.#inDomain().some((session) => session.hint !== undefined);
   }
 
   /** Whether a session has ended in a planned change of leader. */
@@ -170,7 +187,7 @@ export class Cluster {
   /** Says why no request reaches the leader, for an error message. */
   explain(): string {
     const failures = [...this.#pool.failures].map(([address, error]) => `${address}: ${error.message}`);
-    const foreign = [...this.#sessions].filter(([session]) => !this.#isMember(session));
+    const foreign = [...this.#sessions].filter(([session]) => !this.#isInDomain(session));
     // A session shows that the TLS setting is right.
     const pending = this.#pool.links
       .filter(
@@ -197,20 +214,23 @@ export class Cluster {
   stop(): void {
     this.#stopped = true;
     this.#route = undefined;
+    this.#searchEnd.clear();
     this.#pool.stop();
     for (const session of [...this.#sessions.keys()]) session.close(brokerClosed());
   }
 
-  #isMember({ domain }: Session): boolean {
+  #isInDomain({ domain }: Session): boolean {
     return domain !== undefined && (!this.#domain || domain.text === this.#domain.text);
   }
 
-  #members(): Session[] {
-    return [...this.#sessions.keys()].filter((session) => this.#isMember(session));
+  #inDomain(): Session[] {
+    return [...this.#sessions.keys()].filter((session) => this.#isInDomain(session));
   }
 
   #connected(link: Link, connection: Connection): void {
-    const objection = this.#objection(link, connection.banner.domain);
+    const { identity } = this.options.access;
+    const objection = this.#objection(link, connection);
+    if (!objection) identity.acceptNode(connection.banner.clusterId, connection.token);
     const needless = link.session !== undefined && this.#isBetter(link.session, connection);
     if (objection || needless) {
       connection.socket.destroy();
@@ -219,7 +239,8 @@ export class Cluster {
     }
     const session = new Session(connection, this.options.hello, this.#sessionEvents);
     this.#sessions.set(session, link);
-    this.options.access.learn(session.node);
+    identity.connected = true;
+    identity.learn(session.node);
     this.#pool.failures.delete(link.address.text);
     this.options.telemetry.emit("session_opened", [], link.address.text);
     const old = link.attach(session);
@@ -233,18 +254,20 @@ export class Cluster {
     // The old session may have recovered, or turned out to lead, while its replacement was dialled.
     if (old === this.leaderSession(now())) return true;
     // A load balancer can send the replacement to a follower. Extensions still need the last session with the leader.
-    const isLast = this.#members().every((session) => this.leads(session) === (session === old));
+    const isLast = this.#inDomain().every((session) => this.leads(session) === (session === old));
     return isLast && this.leads(old) && !old.overdue && leader === old.node && banner.node !== old.node;
   }
 
-  #objection(link: Link, domain: Domain | undefined): string | undefined {
+  #objection(link: Link, { banner: { domain, clusterId }, token }: Connection): string | undefined {
+    const { identity } = this.options.access;
     if (domain && !this.options.allowFutureDomain && isFarAhead(domain, wallMs())) {
       return `its domain ${domain.text} is dated over 60 days ahead; correct the clocks, or set allowFutureDomain`;
     }
-    if (this.#pool.unverified.has(link) && domain?.text !== this.domain) {
-      return "it belongs to another cluster";
-    }
-    return undefined;
+    // Another handshake may have set the expected ID since this one's banner.
+    const foreign = identity.objectionToNode(clusterId, token);
+    if (foreign || identity.isOwn(clusterId)) return foreign;
+    const strayed = this.#pool.unverified.has(link) && domain?.text !== this.domain;
+    return strayed ? "it belongs to another cluster" : undefined;
   }
 
   #failed(link: Link, error: TicketError): void {
@@ -256,6 +279,7 @@ export class Cluster {
   #closed(session: Session, reason: TicketError): void {
     const link = this.#sessions.get(session) as Link;
     this.#sessions.delete(session);
+    this.options.access.identity.connected = this.#sessions.size > 0;
     this.options.telemetry.emit("session_ended", [], link.address.text, now() - session.openedAt);
     if (link.session === session) {
       link.detach(session);
@@ -263,7 +287,7 @@ export class Cluster {
       const failure = reason.kind === "auth" ? new TicketError("not_connected", reason.message) : reason;
       if (reason.kind !== "closed") this.#record(link, failure);
     }
-    if (this.leads(session) && !this.#members().some((other) => this.leads(other))) {
+    if (this.leads(session) && !this.#inDomain().some((other) => this.leads(other))) {
       this.#reconsider(this.#leader);
     }
     this.#update();
@@ -312,27 +336,33 @@ export class Cluster {
       observer("the cluster started a new domain, which holds none of the earlier locks");
     }
     for (const session of [...this.#sessions.keys()]) {
-      if (session.domain && !this.#isMember(session)) session.fail("the broker follows another domain now");
+      if (session.domain && !this.#isInDomain(session)) session.fail("the broker follows another domain now");
     }
   }
 
   #setLeader(leader: string, source: Session): void {
     if (leader === this.#leader) return;
     this.#leader = leader;
-    this.options.access.learn(leader);
+    this.options.access.identity.learn(leader);
+    for (const session of this.#sessions.keys()) if (this.leads(session)) this.#learnMembers(session);
     this.options.telemetry.log("info", `the leader is ${leader}`);
     const link = this.#sessions.get(source);
     if (link && source.node !== leader) this.#pool.follow(leader, link);
     this.#update();
-    for (const session of this.#members()) {
+    for (const session of this.#inDomain()) {
       for (const caller of session.acquires()) caller.leaderChanged(!this.leads(session));
     }
   }
 
+  #learnMembers(session: Session): void {
+    const link = this.#sessions.get(session);
+    if (link && this.#isInDomain(session)) this.#pool.learnMembers(session, link);
+  }
+
   /** Acts on a node's word that it does not lead. */
   #depose(session: Session): void {
-    if (!this.#isMember(session)) return;
-    for (const other of this.#members()) {
+    if (!this.#isInDomain(session)) return;
+    for (const other of this.#inDomain()) {
       if (other.node === session.node && other.hint?.leader === session.node) other.hint = undefined;
     }
     if (!this.leads(session)) return;
@@ -342,7 +372,7 @@ export class Cluster {
 
   /** Returns to the newest hint for another node. No node repeats a hint, so a stale one must not be the last word. */
   #reconsider(unusable: string | undefined): void {
-    const [source] = this.#members()
+    const [source] = this.#inDomain()
       .filter(({ hint }) => hint && hint.leader !== unusable)
       .sort((one, other) => (other.hint?.at ?? 0) - (one.hint?.at ?? 0));
     if (source?.hint) this.#setLeader(source.hint.leader, source);
@@ -352,7 +382,7 @@ export class Cluster {
     if (this.#stopped) return;
     const time = now();
     const usable = (session: Session) =>
-      session.open && this.leads(session) && this.#isMember(session) && !session.inDoubt(time);
+      session.open && this.leads(session) && this.#isInDomain(session) && !session.inDoubt(time);
     const old = this.#route;
     if (!old || !usable(old)) this.#route = [...this.#sessions.keys()].findLast(usable);
     if (old && !this.#route) this.#pool.startGrace(time);
@@ -363,9 +393,24 @@ export class Cluster {
     } else {
       this.#pool.search(this.#leader);
     }
+    this.#seekMembers(time);
     this.#pool.maintain(time, this.#leader);
     this.#refusal = this.#sessions.size === 0 ? this.#pool.refusal() : undefined;
     this.#notify();
+  }
+
+  /** The members come last, so that a load balancer that works stays in use. */
+  #seekMembers(time: number): void {
+    this.#searchEnd.clear();
+    if (this.#route) {
+      this.#searchFailed = false;
+      this.#pool.releaseMembers();
+    } else if (!this.#searchFailed && this.options.access.identity.members.length > 0) {
+      const end = this.graceEnd(time);
+      this.#searchFailed = time >= end;
+      if (!this.#searchFailed && end < Infinity) this.#searchEnd.set(end);
+    }
+    if (this.#searchFailed) this.#pool.dialMembers(this.#leader);
   }
 
   /** An observer can cause another update. That one is announced after the current round. */

@@ -3,11 +3,18 @@ import { dirname, join, resolve } from "node:path";
 import { parse, TomlError } from "smol-toml";
 import { parseAddresses, trim } from "../core/address.js";
 import { InvalidInputError, messageOf, quote } from "../core/errors.js";
+import { isClusterId } from "../core/identity.js";
 import { readText, withoutSecrets } from "./files.js";
-import { type ConnectionSettings, isTlsWord, type SettingsSource, type TlsMode } from "./settings.js";
+import {
+  type ConnectionSettings,
+  type FoundSettings,
+  isTlsWord,
+  type SettingsSource,
+  type TlsMode,
+} from "./settings.js";
 
 const FILE_NAME = "client.toml";
-const KEYS = ["addrs", "token", "token_file", "tls"];
+const KEYS = ["addrs", "cluster_id", "token", "token_file", "tls"];
 
 type Overrides = { readonly [Name in keyof ConnectionSettings]?: ConnectionSettings[Name] | undefined };
 
@@ -40,7 +47,9 @@ export async function findConfig(
   const read = async () => {
     try {
       const written = await readClientFile(file);
-      return { addrs: addrs ?? written.addrs, token: token ?? written.token, tls: tls ?? written.tls };
+      const credentials = { token: token ?? written.token, tls: tls ?? written.tls };
+      // Other addresses may well lead to another cluster than the file's.
+      return addrs === undefined ? { ...written, ...credentials } : { addrs, ...credentials };
     } catch (error) {
       throw new InvalidInputError(
         "path",
@@ -86,7 +95,7 @@ function parseToml(text: string): Record<string, unknown> {
   }
 }
 
-async function readClientFile(file: string): Promise<ConnectionSettings> {
+async function readClientFile(file: string): Promise<FoundSettings> {
   const table = parseToml(await readText(file));
   const unknown = Object.keys(table).find((key) => !KEYS.includes(key));
   if (unknown !== undefined) throw new Error(`the key ${quote(unknown)} is not one of ${KEYS.join(", ")}`);
@@ -103,8 +112,15 @@ async function readClientFile(file: string): Promise<ConnectionSettings> {
     throw new Error(`addrs has ${wildcard.text}, which is only for listening; give the node's own address`);
   if (trim(text("tls", "off")) === "")
     throw new Error('tls is empty; give the path of the CA file, or "off"');
+  const clusterId = table.cluster_id;
+  if (clusterId !== undefined && !isClusterId(clusterId)) {
+    throw new Error(
+      "cluster_id is not a string of 12 lower-case hexadecimal digits; copy the ID from `ticketing status`",
+    );
+  }
   const folder = dirname(file);
   return {
+    ...(clusterId && { clusterId }),
     addrs: addresses.map((address) => address.text),
     token: tokenFile ? await readToken(resolve(folder, tokenFile)) : text("token"),
     tls: tlsMode(text("tls", "off"), folder),

@@ -132,13 +132,14 @@ export class Link {
     const { access } = this;
     const ips = await this.#prepare(signal);
     const { token, tls } = access;
+    const { expected } = access.identity;
     try {
       return await this.#authenticate(ips, signal);
     } catch (error) {
       if (!(error instanceof TicketError) || error.kind === "not_connected") throw error;
       // A refusal fails the caller's requests, so it counts only if the files really have nothing newer.
       await access.refresh(REFRESH_AFTER_REFUSAL_MS);
-      if (access.tls === tls && access.token === token) throw error;
+      if (access.tls === tls && access.token === token && access.identity.expected === expected) throw error;
       return this.#authenticate(ips, signal);
     }
   }
@@ -157,12 +158,12 @@ export class Link {
   }
 
   async #authenticate(ips: readonly string[], signal: AbortSignal): Promise<Connection> {
-    const { token, tls, tlsSetting } = this.access;
+    const { token } = this.access;
     const pending = (reason: string | undefined) => {
       this.pending = reason;
     };
     try {
-      return await dial(this.address, ips, tls, token, signal, { tlsSetting, pending });
+      return await dial(this.address, ips, this.access, signal, pending);
     } catch (error) {
       const rejected = error instanceof TicketError && error.kind === "auth";
       throw rejected && !token && process.env.TICKETING_WITHHELD

@@ -9,6 +9,7 @@ import type { Access } from "./access.js";
 import type { Connection } from "./dial.js";
 import { BACKOFF_MAX_MS, Link, type LinkEvents } from "./link.js";
 import { Resolver } from "./resolver.js";
+import type { Session } from "./session.js";
 
 export interface PoolEvents {
   connected(link: Link, connection: Connection): void;
@@ -25,13 +26,17 @@ export const HANDOVER_MS = 1000;
 const FAST_SEARCHES = 20;
 const SLOW_SEARCHES = 5;
 
-/** Decides which addresses to dial: the configured ones, hinted ones, and a load balancer again. */
+/** Decides which addresses to dial: the configured ones, hinted ones, a load balancer again, and at last the members. */
 export class Pool {
   links: readonly Link[] = [];
   /** The last failure of each address. An open session clears it. */
   readonly failures = new Map<string, TicketError>();
   /** Links that only an unverified hint recommends. Behind a tunnel they can lead to another cluster. */
   readonly unverified = new WeakSet<Link>();
+  /** Links that exist only because the search has ended without a leader. They do not prolong that search. */
+  readonly #memberLinks = new Set<Link>();
+  /** Whether the node that listed the members was reached over loopback. */
+  #listedOnLoopback = false;
   readonly #search = new Alarm(() => this.#searchOnce());
   readonly #linkEvents: LinkEvents;
   #sought: string | undefined;
@@ -64,8 +69,7 @@ export class Pool {
   /** Dials where a session is missing or in doubt, and forgets unlisted addresses that have no more use. */
   maintain(time: number, leader: string | undefined): void {
     for (const link of this.links) {
-      const useless = !link.session && !link.dialling && !this.#isListed(link) && !leadsTo(link, leader);
-      if (useless) this.#remove(link);
+      if (!link.session && !link.dialling && !this.#isWanted(link, leader)) this.#remove(link);
       else link.maintain(time);
     }
   }
@@ -75,14 +79,35 @@ export class Pool {
     const known = this.links.filter((link) => leadsTo(link, leader));
     for (const link of known) link.hurry();
     const address = parseAddress(leader);
-    if (!address || known.length > 0) return;
-    const verified = this.access.tls?.verify === true;
-    if (!verified && !(isLoopback(source.address) && isLoopback(address))) return;
-    const link = this.#add(address, new Resolver(address.host));
-    if (!verified) this.unverified.add(link);
-    for (const old of this.links.filter((each) => !this.#isListed(each)).slice(0, -UNLISTED_MAX)) {
-      this.#remove(old);
+    if (address && known.length === 0) this.#addHinted(address, isLoopback(source.address), leader);
+  }
+
+  /** Takes the list of members from the node behind `source`. */
+  learnMembers({ clusterId, members }: Session, source: Link): void {
+    if (members && this.access.identity.learnMembers(clusterId, members)) {
+      this.#listedOnLoopback = isLoopback(source.address);
     }
+  }
+
+  /** Connects to each member that has no link or session, if that is safe, and redials it until `releaseMembers`. */
+  dialMembers(leader: string | undefined): void {
+    const members = this.access.identity.members.flatMap((member) => parseAddress(member) ?? []);
+    for (const link of this.#memberLinks) {
+      const isMember = members.some(({ text }) => text === link.address.text);
+      if (!isMember || this.#isListed(link)) this.#memberLinks.delete(link);
+    }
+    for (const address of members) {
+      const own = this.links.find((link) => link.address.text === address.text);
+      if (own ? this.#isListed(own) : this.links.some(({ session }) => session?.node === address.text))
+        continue;
+      const link = own ?? this.#addHinted(address, this.#listedOnLoopback, leader);
+      if (link) this.#memberLinks.add(link);
+    }
+  }
+
+  /** Lets the links to the members end like those to a former leader. */
+  releaseMembers(): void {
+    this.#memberLinks.clear();
   }
 
   /** Redials addresses that may lead to another node next time, until `endSearch`. */
@@ -115,7 +140,7 @@ export class Pool {
 
   graceEnd(leaderNamed: boolean): number {
     if (this.links.some((link) => link.preparing && this.#delaysGrace(link))) return Infinity;
-    const allTried = this.links.every((link) => link.triedAt >= this.#graceFrom);
+    const allTried = this.links.every((link) => this.#isTried(link));
     if (leaderNamed || !allTried) return this.#graceEnd;
     if (this.noSuccessor()) return -Infinity;
     const handoverAt = this.#handover?.at ?? (this.#arrivedInHandover() ? this.#graceFrom : -Infinity);
@@ -154,7 +179,15 @@ export class Pool {
 
   /** Only the first look-up counts, or a dead name server would make try-acquires wait throughout an outage. */
   #delaysGrace(link: Link): boolean {
-    return link.triedAt < this.#graceFrom && link.dialledAt < this.#graceEnd;
+    return !this.#isTried(link) && link.dialledAt < this.#graceEnd;
+  }
+
+  #isTried(link: Link): boolean {
+    return link.triedAt >= this.#graceFrom || this.#memberLinks.has(link);
+  }
+
+  #isWanted(link: Link, leader: string | undefined): boolean {
+    return this.#isListed(link) || leadsTo(link, leader) || this.#memberLinks.has(link);
   }
 
   #isListed(link: Link): boolean {
@@ -171,6 +204,17 @@ export class Pool {
         this.#add(address, resolver);
       }
     }
+  }
+
+  /** Adds a link to an address that a node has named, unless an impostor could have named it or could answer there. */
+  #addHinted(address: Address, namedOnLoopback: boolean, leader: string | undefined): Link | undefined {
+    const verified = this.access.tls?.verify === true;
+    if (!verified && !(namedOnLoopback && isLoopback(address))) return undefined;
+    const spare = this.links.filter((each) => !this.#isWanted(each, leader));
+    const link = this.#add(address, new Resolver(address.host));
+    if (!verified) this.unverified.add(link);
+    for (const old of spare.slice(0, 1 - UNLISTED_MAX)) this.#remove(old);
+    return link;
   }
 
   #add(address: Address, resolver: Resolver): Link {

@@ -5,6 +5,7 @@ import { messageOf, TicketError } from "../core/errors.js";
 import {
   AT_ONCE,
   encodeClockSample,
+  encodeMembersRequest,
   encodeReadsQueueFull,
   encodeRepeatable,
   READS_WEIGHTS,
@@ -36,6 +37,7 @@ export interface RepeatableCaller {
 
 export interface SessionEvents {
   namedLeader(session: Session, leader: string): void;
+  listedMembers(session: Session): void;
   /** The node has answered that it does not lead. */
   notLeader(session: Session): void;
   /** The node is closing the session because it does not lead. */
@@ -64,6 +66,7 @@ export const CHECK_MS = 500;
 export class Session {
   readonly node: string;
   readonly domain: Domain | undefined;
+  readonly clusterId: string | undefined;
   /** Whether the node had been without a leader for 2 s when the session opened. */
   readonly leaderless: boolean;
   /** How many acquires were written. */
@@ -71,6 +74,8 @@ export class Session {
   readonly openedAt = now();
   /** The leader that this node named last, and when. */
   hint: { readonly leader: string; readonly at: number } | undefined;
+  /** The members that this node listed last. */
+  members: readonly string[] | undefined;
   open = true;
   /** The reason that the node gave for closing the session: `moved`, or that of its `E` frame. */
   farewell: string | undefined;
@@ -100,6 +105,7 @@ export class Session {
   ) {
     this.node = banner.node;
     this.domain = banner.domain;
+    this.clusterId = banner.clusterId;
     this.leaderless = banner.leaderless;
     this.#socket = socket;
     this.#freezesSurvived = freezesBefore;
@@ -107,6 +113,7 @@ export class Session {
     this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
     this.#write(encodeReadsQueueFull(), this.openedAt);
+    if (this.clusterId) this.#write(encodeMembersRequest(), this.openedAt);
     this.#write(encodeClockSample(this.openedAt), this.openedAt);
     this.#watchdog.set(this.openedAt + DOUBT_MS);
     const closed = () => this.fail(socket.errored?.message ?? "the node closed the connection");
@@ -285,6 +292,9 @@ export class Session {
       // An early keep-alive proves only one direction. A node gives up on a connection that is dead in the other.
       if (this.#overdueAt !== undefined && time - this.#overdueAt >= DOUBT_MS) this.#overdueAt = undefined;
       this.#write(encodeClockSample(time), time);
+    } else if (reply.type === "members") {
+      this.members = reply.addresses;
+      this.events.listedMembers(this);
     } else if (reply.type === "error") {
       this.farewell = reply.text;
       if (reply.text === "no_leader") this.events.resigned(this);

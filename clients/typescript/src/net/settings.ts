@@ -24,9 +24,15 @@ export function isTlsWord(value: unknown): value is Extract<TlsMode, string> {
   return value === "off" || value === "system-roots" || value === "insecure-skip-verify";
 }
 
+/** The settings from `client.toml`, after the overrides. */
+export interface FoundSettings extends ConnectionSettings {
+  /** The file's `cluster_id`, if it has one and the addresses come from it too. */
+  readonly clusterId?: string | undefined;
+}
+
 /** Reads the settings again. */
 export interface SettingsSource {
-  (): Promise<ConnectionSettings>;
+  (): Promise<FoundSettings>;
   /** The `client.toml` that decides the TLS mode, if one does. */
   readonly tlsFile?: string | undefined;
 }

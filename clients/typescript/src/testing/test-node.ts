@@ -61,7 +61,8 @@ export async function startTestNode(): Promise<TestNode> {
 
   try {
     const config = (await dev?.ready()) ?? String(named);
-    const settings = await (await findConfig(config, {}, {}))();
+    const { addrs, token, tls } = await (await findConfig(config, {}, {}))();
+    const settings = { addrs, token, tls };
     const newBroker = async (options?: TestBrokerOptions) => {
       // From a date that the test has set in the past, the node seems to be in the future.
       const broker = new TicketBroker({ allowFutureDomain: true, ...options, ...settings });
