@@ -18,8 +18,18 @@ import ticketing.TicketException.Kind;
 final class Access {
   private static final int FILE_BYTES_MAX = 1 << 20;
 
-  /** The origin names the file that set the TLS mode, for an error. It may be empty. */
-  record Settings(List<String> addresses, String token, Tls tls, String tlsOrigin) {}
+  /**
+   * The settings from {@code client.toml} or the builder, after the overrides.
+   *
+   * @param clusterId the file's ID, if it has one and the addresses come from it too
+   * @param tlsOrigin names the file that set the TLS mode, for an error. It may be empty.
+   */
+  record Settings(
+      List<String> addresses,
+      @Nullable String clusterId,
+      String token,
+      Tls tls,
+      String tlsOrigin) {}
 
   record Target(
       List<String> addresses,
@@ -28,7 +38,9 @@ final class Access {
       @Nullable SSLContext context,
       boolean allowFutureDomain) {}
 
-  final KnownAddresses known = new KnownAddresses();
+  private record Loaded(Target target, byte[] pem) {}
+
+  final ClusterIdentity identity = new ClusterIdentity();
 
   private final Supplier<Settings> source;
   private final boolean allowFutureDomain;
@@ -48,19 +60,25 @@ final class Access {
   synchronized Target refresh(BiConsumer<Level, String> log) {
     try {
       Settings settings = source.get();
-      List<String> addresses = Addresses.parse(settings.addresses);
-      if (target == null || addresses.stream().anyMatch(this::isKnown)) {
-        target = load(settings, addresses);
-        addresses.forEach(known::add);
-        problem = "";
-      } else {
-        keep(
-            log,
-            Level.ERROR,
-            "the configuration now lists "
-                + String.join(", ", addresses)
-                + ", and none of these is a known address of this cluster; restart the program to move it to another cluster");
+      String trimmed = trim(settings.token);
+      var file =
+          new ClusterIdentity.Description(
+              Addresses.parse(settings.addresses),
+              trimmed.isEmpty() ? settings.token : trimmed,
+              settings.clusterId);
+      // Another cluster's file is reported as that, whatever else is wrong with it.
+      String objection = identity.objectionToFile(file);
+      if (objection == null) {
+        Loaded next = load(settings, file);
+        objection = identity.offerFile(file);
+        if (objection == null) {
+          target = next.target;
+          pem = next.pem;
+          problem = "";
+          return target;
+        }
       }
+      keep(log, Level.ERROR, objection);
     } catch (TicketException e) {
       if (target == null) {
         throw e;
@@ -70,10 +88,6 @@ final class Access {
     return target;
   }
 
-  private boolean isKnown(String address) {
-    return target.addresses.contains(address) || known.contains(address);
-  }
-
   private void keep(BiConsumer<Level, String> log, Level level, String reason) {
     if (!problem.equals(reason)) {
       problem = reason;
@@ -81,14 +95,12 @@ final class Access {
     }
   }
 
-  private Target load(Settings settings, List<String> addresses) {
+  private Loaded load(Settings settings, ClusterIdentity.Description file) {
     Tls tls = settings.tls;
     if (target != null && tls.isWeakerThan(target.tls)) {
       throw new InvalidInputException(
           "tls", tls, "as strong as before; restart the program to weaken it");
     }
-    String trimmed = trim(settings.token);
-    String token = trimmed.isEmpty() ? settings.token : trimmed;
     try {
       byte[] latest = tls.file == null ? new byte[0] : read(tls.file);
       boolean same =
@@ -96,8 +108,8 @@ final class Access {
               && tls.toString().equals(target.tls.toString())
               && Arrays.equals(latest, pem);
       SSLContext context = same ? target.context : tls.newContext(latest);
-      pem = latest;
-      return new Target(addresses, token, tls, context, allowFutureDomain);
+      return new Loaded(
+          new Target(file.addresses(), file.token(), tls, context, allowFutureDomain), latest);
     } catch (IOException | GeneralSecurityException e) {
       String message =
           "cannot use the CA file "

@@ -27,7 +27,8 @@ import org.jspecify.annotations.Nullable;
 /** Finds and reads {@code client.toml} as the {@code ticketing} command does. */
 final class ConfigFile implements Supplier<Access.Settings> {
   private static final String NAME = "client.toml";
-  private static final Set<String> KEYS = Set.of("addrs", "token", "token_file", "tls");
+  private static final Set<String> KEYS =
+      Set.of("addrs", "cluster_id", "token", "token_file", "tls");
 
   /**
    * The parser recurses for each level without a limit, and a long dotted key keeps it busy for
@@ -86,8 +87,11 @@ final class ConfigFile implements Supplier<Access.Settings> {
         throw invalid("the key " + key + " is unknown");
       }
     }
+    String clusterId = clusterId(file);
     return new Access.Settings(
         addresses.isEmpty() ? addresses(file) : List.of(addresses),
+        // Other addresses may well lead to another cluster than the file's.
+        addresses.isEmpty() ? clusterId : null,
         token.isEmpty() ? token(file) : token,
         tls.isEmpty() ? tls(file) : Tls.parse(tls),
         tls.isEmpty() ? origin() : "");
@@ -103,7 +107,8 @@ final class ConfigFile implements Supplier<Access.Settings> {
     }
     // The parser's own message could quote the client token.
     try {
-      return TOML.readFromString(text);
+      // Without a last line break, the parser rejects a file that ends with ''.
+      return TOML.readFromString(text + "\n");
     } catch (TomlLocalParseException e) {
       // The parser counts from 0, and may have read a few characters ahead.
       throw invalid(
@@ -132,6 +137,17 @@ final class ConfigFile implements Supplier<Access.Settings> {
       named.setStackTrace(e.getStackTrace());
       throw named;
     }
+  }
+
+  private @Nullable String clusterId(TomlTable file) {
+    if (!file.contains("cluster_id")) {
+      return null;
+    }
+    String id = string("cluster_id", file.get("cluster_id"));
+    if (!ClusterIdentity.isId(id)) {
+      throw invalid("cluster_id is not 12 lower-case hexadecimal digits, as in `ticketing status`");
+    }
+    return id;
   }
 
   private Tls tls(TomlTable file) {

@@ -52,25 +52,28 @@ final class Dial {
 
   private final String address;
   private final Access.Target target;
+  private final ClusterIdentity identity;
   private final Selector selector;
   private final long dialledAt = Time.now();
 
   /** This thread only reports its progress there, in the volatile fields. */
   private final Pool.Slot slot;
 
-  private Dial(Pool.Slot slot, Access.Target target, Selector selector) {
+  private Dial(Pool.Slot slot, Access.Target target, ClusterIdentity identity, Selector selector) {
     address = slot.address;
     this.target = target;
+    this.identity = identity;
     this.selector = selector;
     this.slot = slot;
   }
 
   /** Returns an authenticated connection. A permanent failure is a {@link TicketException}. */
-  static Opened open(Pool.Slot slot, List<InetAddress> hosts, Access.Target target)
+  static Opened open(
+      Pool.Slot slot, List<InetAddress> hosts, Access.Target target, ClusterIdentity identity)
       throws IOException {
     String address = slot.address;
     try (Selector selector = Selector.open()) {
-      Opened opened = new Dial(slot, target, selector).attempt(hosts);
+      Opened opened = new Dial(slot, target, identity, selector).attempt(hosts);
       if (opened != null) {
         return opened;
       }
@@ -200,6 +203,10 @@ final class Dial {
           "cannot use "
               + address
               + ": the node is too old for this library; upgrade the cluster to 2.0 or later");
+    }
+    String objection = identity.objectionToNode(banner.clusterId(), target.token());
+    if (objection != null) {
+      throw slot.foreign(objection);
     }
     if (banner.domain() != null
         && !target.allowFutureDomain()

@@ -68,12 +68,12 @@ final class Engine {
   /** The wall clock minus the elapsed clock, at the latest reading. */
   private long wallOffsetMs;
 
-  Engine(Shell shell, String name, Random random, long now) {
+  Engine(Shell shell, ClusterIdentity identity, String name, Random random, long now) {
     this.shell = shell;
     this.name = name;
     this.random = random;
     timers.now = now;
-    pool = new Pool(this);
+    pool = new Pool(this, identity);
   }
 
   /** Sets the time. A long gap means that the process was frozen. */
@@ -198,9 +198,11 @@ final class Engine {
   /** Takes over a connection whose handshake is complete. */
   void opened(Session session, @Nullable String leader) {
     pool.opened(session);
-    shell.announced(session.node);
     shell.write(session, Wire.hello(name));
     shell.write(session, Wire.readsQueueFull());
+    if (session.clusterId != null) {
+      shell.write(session, Wire.members());
+    }
     shell.write(session, Wire.clockSample(timers.now / 1000));
     shell.event(Event.Type.CONNECTED, session.slot.address, 0, Origin.NONE, "");
     // A restarting standalone node names itself before it has a domain, and never sends a hint.
@@ -243,6 +245,7 @@ final class Engine {
         pool.hurrySearch();
         pool.hinted(session, reply.text());
       }
+      case 'O' -> pool.listed(session, reply.members());
       case 'M' -> {
         session.handedOver = true;
         pool.beginHandover(session);

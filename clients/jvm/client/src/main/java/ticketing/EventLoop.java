@@ -79,7 +79,7 @@ final class EventLoop implements Shell {
       throw new TicketException(
           Kind.IO, "cannot open a selector (" + e + "); check the limit on open files", e);
     }
-    engine = new Engine(this, name, new SecureRandom(), Time.now());
+    engine = new Engine(this, access.identity, name, new SecureRandom(), Time.now());
     engine.pool.configure(target.addresses(), target.tls().verifies());
   }
 
@@ -381,8 +381,8 @@ final class EventLoop implements Shell {
       List<InetAddress> hosts = resolver.resolve(Wire.host(slot.address));
       slot.blockedAt = Time.NEVER;
       post(() -> engine.pool.lookedUp(slot));
-      Dial.Opened opened = Dial.open(slot, hosts, target);
-      if (!post(() -> attach(slot, opened))) {
+      Dial.Opened opened = Dial.open(slot, hosts, target, access.identity);
+      if (!post(() -> attach(slot, opened, target.token()))) {
         Link.closeQuietly(opened.link().channel);
       }
     } catch (IOException | InterruptedException | RuntimeException e) {
@@ -395,7 +395,11 @@ final class EventLoop implements Shell {
     }
   }
 
-  private void attach(Pool.Slot slot, Dial.Opened opened) {
+  private void attach(Pool.Slot slot, Dial.Opened opened, String token) {
+    if (!engine.pool.admit(slot, opened.banner(), token)) {
+      Link.closeQuietly(opened.link().channel);
+      return;
+    }
     Session session = new Session(slot, opened.banner(), opened.roundTrip(), engine.timers.now);
     session.frozenAt = opened.frozenAt();
     links.put(session, opened.link());
@@ -417,11 +421,6 @@ final class EventLoop implements Shell {
     if (link != null) {
       Link.closeQuietly(link.channel);
     }
-  }
-
-  @Override
-  public void announced(String address) {
-    access.known.add(address);
   }
 
   @Override

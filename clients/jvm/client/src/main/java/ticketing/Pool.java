@@ -8,6 +8,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import ticketing.TicketException.Kind;
 
@@ -65,6 +66,11 @@ final class Pool {
     boolean failedSince(long time) {
       return failure != null && failedAt >= time;
     }
+
+    /** Returns the permanent failure of a dial that has reached another cluster. */
+    TicketException foreign(String objection) {
+      return new TicketException(Kind.PROTOCOL, "cannot use " + address + ": " + objection);
+    }
   }
 
   final List<Session> sessions = new ArrayList<>();
@@ -72,11 +78,19 @@ final class Pool {
   Banner.@Nullable Domain domain;
 
   private final Engine engine;
+  private final ClusterIdentity identity;
   private final Timers timers;
   private final List<Slot> slots = new ArrayList<>();
   private List<String> addresses = List.of();
   private boolean verified;
   private boolean hadLeader;
+
+  /** The members, from the end of a search that found no leader until there is one. */
+  private List<String> sought = List.of();
+
+  /** The address at which the broker reached the node that listed the members. */
+  private String membersSource = "";
+
   private long searchBegan;
   private long searchEnd;
   private @Nullable Handover handover;
@@ -85,8 +99,9 @@ final class Pool {
   private int redials;
   private int turn;
 
-  Pool(Engine engine) {
+  Pool(Engine engine, ClusterIdentity identity) {
     this.engine = engine;
+    this.identity = identity;
     timers = engine.timers;
     leaderlessAt = timers.now;
     beginSearch();
@@ -94,6 +109,11 @@ final class Pool {
 
   void configure(List<String> configured, boolean verifiedTls) {
     verified = verifiedTls;
+    for (Session session : List.copyOf(sessions)) {
+      if (identity.isForeign(session.clusterId)) {
+        engine.close(session, "the configuration describes a rebuilt cluster now");
+      }
+    }
     if (configured.equals(addresses)) {
       return;
     }
@@ -160,16 +180,70 @@ final class Pool {
       engine.close(session, "the node has joined a cluster");
     } else if (accept(session, session.domain)) {
       setLeader(address);
-      if (sessions.stream().noneMatch(this::leads)
-          && slots.stream().noneMatch(slot -> slot.address.equals(address))
-          && (verified || Wire.isLoopback(session.slot.address) && Wire.isLoopback(address))) {
-        List<Slot> learned = slots.stream().filter(slot -> slot.learned).toList();
-        if (learned.size() >= LEARNED_MAX) {
-          remove(learned.get(0));
-        }
-        slots.add(new Slot(address, true));
+      if (sessions.stream().noneMatch(this::leads)) {
+        addLearned(address, session.slot.address);
       }
     }
+  }
+
+  /**
+   * Adds a slot for an address that the node at {@code source} has named, unless it has one, or an
+   * impostor could have named it or could answer there.
+   */
+  private void addLearned(String address, String source) {
+    if (slots.stream().noneMatch(slot -> slot.address.equalsIgnoreCase(address))
+        && (verified || Wire.isLoopback(source) && Wire.isLoopback(address))) {
+      List<Slot> spare = slots.stream().filter(this::isSpare).toList();
+      spare.subList(0, Math.max(0, spare.size() + 1 - LEARNED_MAX)).forEach(this::remove);
+      slots.add(new Slot(address, true));
+    }
+  }
+
+  private boolean isSpare(Slot slot) {
+    return slot.learned && !seeksMember(slot) && !slot.address.equals(leader);
+  }
+
+  /**
+   * Handles {@code O}. The leader's list is the best, because a follower may have missed a change.
+   */
+  void listed(Session session, List<String> members) {
+    session.members = members;
+    if (leads(session) || sessions.stream().noneMatch(this::leads)) {
+      learnMembers(session);
+    }
+  }
+
+  private void learnMembers(Session session) {
+    if (session.members != null
+        && follows(session)
+        && identity.learnMembers(session.clusterId, session.members)) {
+      membersSource = session.slot.address;
+    }
+  }
+
+  /** Returns whether a completed handshake may become a session. If not, its dial has failed. */
+  boolean admit(Slot slot, Banner banner, String token) {
+    String id = banner.clusterId();
+    String objection = identity.objectionToNode(id, token);
+    // The broker must not take its ID from a node that `accept` would refuse.
+    if (objection == null
+        && id != null
+        && isUnproven(slot, id)
+        && !Objects.equals(domain, banner.domain())) {
+      objection = "it belongs to another cluster; check the addresses";
+    }
+    if (objection == null) {
+      objection = identity.offerNode(id, token);
+    }
+    if (objection != null) {
+      dialFailed(slot, slot.foreign(objection));
+    }
+    return objection == null;
+  }
+
+  /** Behind a tunnel, a hinted loopback port may belong to another cluster. */
+  private boolean isUnproven(Slot slot, @Nullable String clusterId) {
+    return slot.learned && !verified && !identity.isOwn(clusterId);
   }
 
   /** Follows the session's domain if the rules allow it, and returns whether it is followed. */
@@ -178,8 +252,8 @@ final class Pool {
       domain = offered;
       return true;
     }
-    // Behind a tunnel, a hinted loopback port may belong to another cluster.
-    if (offered.firstToken() == domain.firstToken() || session.slot.learned && !verified) {
+    if (offered.firstToken() == domain.firstToken()
+        || isUnproven(session.slot, session.clusterId)) {
       String reason = session.slot.address + " belongs to another cluster; check the addresses";
       session.slot.failure = new TicketException(Kind.PROTOCOL, reason);
       engine.close(session, reason);
@@ -241,7 +315,8 @@ final class Pool {
     if (!Objects.equals(leader, address)) {
       leader = address;
       if (address != null) {
-        engine.shell.announced(address);
+        identity.learn(address);
+        sessions.stream().filter(this::leads).forEach(this::learnMembers);
         hurrySearch();
       }
       leaderlessAt = timers.now;
@@ -269,9 +344,14 @@ final class Pool {
     noteLeader();
     return hadLeader
         || warmingUp()
-        || slots.stream().anyMatch(slot -> slot.lookingUp && !slot.tried)
+        || searched().anyMatch(slot -> slot.lookingUp && !slot.tried)
         || timers.now < searchEnd
-            && (leader != null || slots.stream().anyMatch(slot -> !slot.tried) || isHandingOver());
+            && (leader != null || searched().anyMatch(slot -> !slot.tried) || isHandingOver());
+  }
+
+  /** The dials of the members follow the search, so they must not prolong it. */
+  private Stream<Slot> searched() {
+    return slots.stream().filter(slot -> !seeksMember(slot));
   }
 
   /**
@@ -287,7 +367,7 @@ final class Pool {
 
   /** Returns whether a first dial is making progress. A new JVM needs up to seconds to load TLS. */
   boolean warmingUp() {
-    return slots.stream()
+    return searched()
         .anyMatch(slot -> slot.fresh && timers.now - slot.blockedAt < LeaderCheck.PATIENCE);
   }
 
@@ -368,7 +448,7 @@ final class Pool {
 
   void lookedUp(Slot slot) {
     slot.lookingUp = false;
-    if (!slot.tried) {
+    if (!slot.tried && !seeksMember(slot)) {
       searchEnd = timers.now + SEARCH;
     }
   }
@@ -384,7 +464,7 @@ final class Pool {
     endDial(slot, failure);
     slot.failedAt = timers.now;
     backOff(slot);
-    if (slot.learned && slot.session == null && !slot.address.equals(leader)) {
+    if (slot.session == null && isSpare(slot)) {
       remove(slot);
     }
   }
@@ -400,10 +480,13 @@ final class Pool {
     slot.node = session.node;
     session.replaced = !slots.contains(slot);
     sessions.add(session);
+    identity.setConnected(true);
+    identity.learn(session.node);
   }
 
   void closed(Session session) {
     sessions.remove(session);
+    identity.setConnected(!sessions.isEmpty());
     Slot slot = session.slot;
     if (slot.session == session) {
       slot.session = null;
@@ -470,6 +553,7 @@ final class Pool {
   void dial() {
     noteLeader();
     seekBehindAddress();
+    seekMembers();
     for (Slot slot : slots) {
       if (!slot.dialling
           && timers.now >= slot.dialAt
@@ -479,6 +563,21 @@ final class Pool {
         engine.shell.dial(slot);
       }
     }
+  }
+
+  /** The members come last, so that a load balancer that works stays in use. */
+  private void seekMembers() {
+    boolean searchFailed = !hadLeader && (!sought.isEmpty() || !searching());
+    sought = searchFailed ? identity.members() : List.of();
+    for (String member : sought) {
+      if (sessions.stream().noneMatch(session -> session.node.equals(member))) {
+        addLearned(member, membersSource);
+      }
+    }
+  }
+
+  private boolean seeksMember(Slot slot) {
+    return slot.learned && sought.contains(slot.address);
   }
 
   /**

@@ -19,12 +19,17 @@ import org.jspecify.annotations.Nullable;
  * @param token the fencing token of a grant
  * @param limit the limit of {@code J}
  * @param slots the slots of {@code P} or {@code Y}, in rising order
- * @param text the key, address or reason, or the state of {@code S}
+ * @param text the key, address or reason, the state of {@code S}, or the addresses of {@code O}
  */
 record Reply(
     char opcode, long id, long token, int limit, List<Integer> slots, long waitedMs, String text) {
   static final int MAX_BYTES = 32 * 1024 + 10;
   private static final int HOLDER_FIELDS = 9;
+  private static final int MEMBERS_MAX = 15;
+
+  /** With its opcode and newline, the frame has at most 2,048 bytes. */
+  private static final int MEMBERS_BYTES_MAX = 2046;
+
   private static final int MASK_DIGITS_MAX = 2500;
   private static final Pattern MASK = Pattern.compile("[0-9a-f]{1," + MASK_DIGITS_MAX + "}");
 
@@ -40,7 +45,7 @@ record Reply(
     }
     int header =
         switch (opcode) {
-          case 'L', 'M', 'E' -> 0;
+          case 'L', 'M', 'E', 'O' -> 0;
           case 'T', 'B', 'F', 'V', 'K', 'U', 'R', 'X', 'N', 'D', 'S' -> 8;
           case 'J' -> 10;
           case 'G', 'Y' -> 20;
@@ -51,6 +56,7 @@ record Reply(
     int maxBytes =
         switch (opcode) {
           case 'S' -> 32 * 1024;
+          case 'O' -> MEMBERS_BYTES_MAX;
           case 'Y' -> 128 + 1 + MASK_DIGITS_MAX;
           default -> 128;
         };
@@ -75,6 +81,7 @@ record Reply(
     boolean valid =
         switch (opcode) {
           case 'L', 'M' -> Wire.isAddress(text);
+          case 'O' -> areMembers(words(text));
           case 'E', 'S' -> !text.isEmpty();
           case 'Y' -> Wire.isKey(text) && Wire.isToken(token) && slots.size() > 1;
           default -> Wire.isKey(text) && (!grant || Wire.isToken(token));
@@ -83,6 +90,19 @@ record Reply(
       throw new ProtocolException("a " + opcode + " reply has an invalid field");
     }
     return new Reply(opcode, id, token, limit, slots, waited, text);
+  }
+
+  private static List<String> words(String text) {
+    return List.of(text.split(" ", -1));
+  }
+
+  private static boolean areMembers(List<String> addresses) {
+    return addresses.size() <= MEMBERS_MAX && addresses.stream().allMatch(Wire::isAddress);
+  }
+
+  /** Returns the addresses of {@code O}. */
+  List<String> members() {
+    return words(text);
   }
 
   /** Bit N of the hexadecimal mask stands for slot N. */

@@ -22,6 +22,7 @@ final class Session {
   final Pool.Slot slot;
   final String node;
   final Banner.@Nullable Domain domain;
+  final @Nullable String clusterId;
 
   /** Whether the node had only just lost its leader, if it named none when the session opened. */
   final boolean recentlyLed;
@@ -37,6 +38,9 @@ final class Session {
 
   /** The leader that this node last named. */
   @Nullable String hint;
+
+  /** The members that this node last listed. */
+  @Nullable List<String> members;
 
   /** The latest leader check. */
   @Nullable LeaderCheck check;
@@ -72,6 +76,7 @@ final class Session {
     this.slot = slot;
     node = banner.node();
     domain = banner.domain();
+    clusterId = banner.clusterId();
     recentlyLed = domain != null && !banner.inOutage();
     window = new Window(roundTrip);
     openedAt = now;

@@ -11,9 +11,6 @@ interface Shell {
 
   void close(Session session);
 
-  /** Records an address that a node has announced for itself or for its leader. */
-  void announced(String address);
-
   void log(Level level, String message);
 
   void event(Event.Type type, String subject, long nanos, Origin origin, String outcome);

@@ -45,9 +45,9 @@ public final class TicketBroker implements AutoCloseable {
    * in the first one in {@code .}, {@code ./ticketing-cluster} and {@code ~/.config/ticketing}.
    * Unlike the command, it ignores contexts and a node's directory.
    *
-   * <p>The broker reads the file again before each connection attempt. It ignores a file that lists
-   * no known address of its cluster, and logs an error, because that file may describe another
-   * cluster.
+   * <p>The broker uses only nodes with the file's {@code cluster_id}. It reads the file again
+   * before each connection attempt. It ignores a changed file of another cluster, and logs an
+   * error.
    */
   public static TicketBroker fromConfig() {
     return builder().build();
@@ -520,7 +520,7 @@ public final class TicketBroker implements AutoCloseable {
             "addrs", addresses, "absent if a configuration file is given");
       }
       Access.Settings explicit =
-          new Access.Settings(addresses == null ? List.of() : addresses, "", Tls.OFF, "");
+          new Access.Settings(addresses == null ? List.of() : addresses, null, "", Tls.OFF, "");
       Supplier<Access.Settings> source =
           addresses == null ? new ConfigFile(config, environment) : () -> explicit;
       EventLoop loop =
@@ -550,6 +550,7 @@ public final class TicketBroker implements AutoCloseable {
         Access.Settings found = source.get();
         return new Access.Settings(
             found.addresses(),
+            found.clusterId(),
             token == null ? found.token() : token,
             tls == null ? found.tls() : tls,
             tls == null ? found.tlsOrigin() : "");

@@ -83,6 +83,11 @@ final class Wire {
     return end(begin('F', 0, ""));
   }
 
+  /** Asks for the members' addresses. A node without a cluster ID would close the session. */
+  static byte[] members() {
+    return end(begin('O', 0, ""));
+  }
+
   /** Returns the handshake response, without its newline. */
   static String response(String token, String nonce) {
     try {

@@ -4,8 +4,11 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static ticketing.ClusterIdentityTest.OURS;
+import static ticketing.ClusterIdentityTest.THEIRS;
 
 import java.lang.System.Logger.Level;
 import java.nio.ByteBuffer;
@@ -26,11 +29,12 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import ticketing.TicketException.Kind;
 
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, false, new Banner.Domain("1.a", 1, false), "a:1", "");
+      new Banner(true, false, new Banner.Domain("1.a", 1, false), "a:1", null, "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -43,7 +47,7 @@ class EngineTest {
     final Map<Long, Long> tokenOfOwner = new HashMap<>();
     final Set<Long> cancelled = new HashSet<>();
     final Set<Long> firsts = new HashSet<>();
-    final Set<String> announced = new HashSet<>();
+    final ClusterIdentity identity = new ClusterIdentity();
     final List<String> logs = new ArrayList<>();
     final List<Event.Type> events = new ArrayList<>();
     String lastText = "";
@@ -52,8 +56,38 @@ class EngineTest {
 
     World(int seed) {
       random = new Random(seed);
-      engine = new Engine(this, "test", random, Time.SECOND);
+      engine = new Engine(this, identity, "test", random, Time.SECOND);
+      identity.offerFile(new ClusterIdentity.Description(List.of("a:1"), "", null));
       engine.pool.configure(List.of("a:1"), false);
+    }
+
+    /** Ends a dial with a handshake, and returns the session unless the broker refuses it. */
+    Session open(Pool.Slot slot, Banner banner, String leader) {
+      dials.remove(slot);
+      if (!engine.pool.admit(slot, banner, "")) {
+        return null;
+      }
+      Session session = new Session(slot, banner, 0, engine.timers.now);
+      engine.opened(session, leader);
+      return session;
+    }
+
+    void receive(Session session, String line) {
+      engine.received(session, ByteBuffer.wrap((line + "\n").getBytes(UTF_8)));
+    }
+
+    /** Refuses every dial for this time, and returns the addresses. */
+    List<String> refuseDials(long ms) {
+      List<String> addresses = new ArrayList<>();
+      for (int passed = 0; passed < ms; passed += 10) {
+        pause(10);
+        for (Pool.Slot slot : dials) {
+          addresses.add(slot.address);
+          engine.pool.dialFailed(slot, new TicketException(Kind.NOT_CONNECTED, "refused"));
+        }
+        dials.clear();
+      }
+      return addresses;
     }
 
     @Override
@@ -69,11 +103,6 @@ class EngineTest {
     @Override
     public void close(Session session) {
       replies.removeIf(frame -> frame.session == session);
-    }
-
-    @Override
-    public void announced(String address) {
-      announced.add(address);
     }
 
     @Override
@@ -322,7 +351,7 @@ class EngineTest {
   @Test
   void theSearchBehindABalancerBacksOffUntilTheNextElection() {
     World world = new World(1);
-    Banner follower = new Banner(true, false, BANNER.domain(), "b:1", "");
+    Banner follower = new Banner(true, false, BANNER.domain(), "b:1", null, "");
     IntUnaryOperator dialsWithin =
         ms -> {
           int dials = 0;
@@ -344,7 +373,10 @@ class EngineTest {
     world.engine.received(
         world.engine.pool.sessions.get(0), ByteBuffer.wrap("Lc:1\n".getBytes(UTF_8)));
     assertTrue(dialsWithin.applyAsInt(1000) >= 10);
-    assertEquals(Set.of("b:1", "c:1"), world.announced);
+    for (String announced : List.of("b:1", "c:1")) {
+      var file = new ClusterIdentity.Description(List.of(announced), "", null);
+      assertNull(world.identity.objectionToFile(file));
+    }
   }
 
   @Test
@@ -434,13 +466,49 @@ class EngineTest {
             .collect(Collectors.joining()));
   }
 
+  private static Banner withId(String node, String id, long firstToken) {
+    return new Banner(true, false, new Banner.Domain("d", firstToken, false), node, id, "");
+  }
+
+  @ParameterizedTest
+  @CsvSource({"true", "false"})
+  void theLeadersMembersAreDialledOnlyAfterTheSearchAndWithVerifiedTls(boolean verified) {
+    World world = new World(1);
+    world.engine.pool.configure(List.of("a:1"), verified);
+    world.engine.settle();
+    Session leader = world.open(world.dials.getFirst(), withId("a:1", OURS, 1), "a:1");
+    Session follower = world.open(world.dials.getFirst(), withId("b:1", OURS, 1), "a:1");
+    assertEquals(2, world.unread('O'));
+    world.receive(leader, "Oa:1 b:1 c:1");
+    world.receive(follower, "Oa:1 b:1 stale:1");
+    assertEquals(List.of(), world.refuseDials(100));
+    world.engine.close(leader, "reset");
+    world.engine.close(follower, "reset");
+    assertEquals(Set.of("a:1"), Set.copyOf(world.refuseDials(2900)));
+    List<String> later = world.refuseDials(1000);
+    assertEquals(verified, later.containsAll(List.of("b:1", "c:1")));
+    assertFalse(later.contains("stale:1") || world.engine.pool.searching());
+    assertTrue(later.size() <= 12, later.toString());
+  }
+
+  @Test
+  void aHintedNodeOfAnotherDomainCannotGiveTheBrokerItsId() {
+    World world = new World(1);
+    world.engine.pool.configure(List.of("localhost:1"), false);
+    world.engine.settle();
+    world.open(world.dials.getFirst(), withId("localhost:1", null, 1), "localhost:2");
+    world.engine.settle();
+    assertNull(world.open(world.dials.getLast(), withId("localhost:2", THEIRS, 2), "localhost:2"));
+    assertFalse(world.identity.isOwn(THEIRS));
+  }
+
   @Test
   void aSessionWithALeaderThatHasNoDomainYetIsDialledAgain() {
     World world = new World(1);
     world.engine.settle();
     Session early =
         new Session(
-            world.dials.remove(0), new Banner(true, false, null, "a:1", ""), 0, Time.SECOND);
+            world.dials.remove(0), new Banner(true, false, null, "a:1", null, ""), 0, Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);

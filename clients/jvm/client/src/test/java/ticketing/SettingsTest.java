@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -20,6 +21,7 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Objects;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.DynamicTest;
@@ -69,6 +71,10 @@ class SettingsTest {
     Access.Target target = assertDoesNotThrow(() -> access.refresh(SettingsTest::failOnLog), name);
     assertEquals(vector.getArray("addrs"), target.addresses(), name);
     assertEquals(vector.getString("token"), target.token(), name);
+    assertEquals(
+        vector.getString("cluster_id", ""),
+        Objects.requireNonNullElse(new ConfigFile(folder, Map.of()).get().clusterId(), ""),
+        name);
     assertEquals(
         vector.get("tls") instanceof JsonObject ca
             ? folder.resolve(ca.getString("file")).toString()
@@ -125,7 +131,7 @@ class SettingsTest {
   void aChangedFileCountsOnlyIfItSharesAnAddressWithTheCluster(@TempDir Path folder)
       throws Exception {
     Access access = new Access(new ConfigFile(folder, Map.of()), false);
-    access.known.add("announced:1");
+    access.identity.learn("announced:1");
     List<Level> logged = new ArrayList<>();
     List<String> followed = new ArrayList<>();
     for (String addresses : List.of("a:1", "b:1", "b:1", "a:1,b:1", "announced:1", "b:1")) {
@@ -137,6 +143,37 @@ class SettingsTest {
     }
     assertEquals(List.of("a:1", "a:1", "a:1", "a:1,b:1", "announced:1", "b:1"), followed);
     assertEquals(List.of(Level.ERROR), logged);
+  }
+
+  @Test
+  void theFilesClusterIdCountsOnlyWithTheFilesAddresses(@TempDir Path folder) throws Exception {
+    read(folder, "addrs = 'a'\ncluster_id = '0123456789ab'", Map.of());
+    assertEquals(
+        "0123456789ab", new ConfigFile(folder, Map.of("TICKETING_TOKEN", "t")).get().clusterId());
+    assertNull(new ConfigFile(folder, Map.of("TICKETING_ADDRS", "a")).get().clusterId());
+    for (String value : List.of("''", "'0123456789AB'", "123456789012")) {
+      String content = "addrs = 'a'\ncluster_id = " + value;
+      var error = assertThrows(InvalidInputException.class, () -> read(folder, content, Map.of()));
+      assertTrue(error.getMessage().contains("cluster_id"), error.getMessage());
+    }
+  }
+
+  @Test
+  void aPathThatNamesNothingIsAnErrorAndSelectsNoOtherFile(@TempDir Path folder) throws Exception {
+    Path usable = Files.createDirectory(folder.resolve("ticketing"));
+    Files.writeString(usable.resolve("client.toml"), "addrs = 'a'");
+    for (Path wrong : List.of(usable.resolve("clinet.toml"), usable.resolve("missing"), folder)) {
+      var variables =
+          Map.of("TICKETING_CONFIG", wrong.toString(), "XDG_CONFIG_HOME", folder.toString());
+      for (ConfigFile file :
+          List.of(
+              new ConfigFile(null, variables),
+              new ConfigFile(wrong, Map.of("TICKETING_ADDRS", "b")),
+              new ConfigFile(wrong, Map.of("TICKETING_CONFIG", usable.toString())))) {
+        String message = assertThrows(InvalidInputException.class, file::get).getMessage();
+        assertTrue(message.contains(wrong.toString()), message);
+      }
+    }
   }
 
   @Test

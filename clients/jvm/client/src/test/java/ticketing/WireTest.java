@@ -267,6 +267,7 @@ class WireTest {
               false,
               domain,
               fields.getString("node_address", ""),
+              fields.getString("cluster_id"),
               fields.getString("nonce")),
           Banner.parse(each.getString("line").strip()));
     }
