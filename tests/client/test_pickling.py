@@ -180,3 +180,50 @@ def test_only_the_thread_that_holds_a_mutex_cannot_send_it(broker):
         assert not other.submit(sent, mutex).result().acquire(blocking=False)
     with sent(mutex) as arrived:
         assert arrived.owned()
+
+
+def with_id(tmp_path, cluster_id):
+    with (tmp_path / "client.toml").open("a") as file:
+        file.write(f'cluster_id = "{cluster_id}"\n')
+
+
+@pytest.mark.usefixtures("broker")
+def test_a_worker_refuses_another_cluster_id_at_the_same_address(threaded, configure, tmp_path):
+    with_id(tmp_path, "a" * 12)
+    data = pickle.dumps(TicketBroker.from_config().lock("a"))
+    configure(threaded.address)
+    with_id(tmp_path, "b" * 12)
+    refusal = f"names cluster {'b' * 12}, but the sender's cluster is {'a' * 12}"
+    with pytest.raises(InvalidInputError, match=refusal), pickle.loads(data):
+        pass
+    assert not threaded.server.log
+
+
+@pytest.mark.usefixtures("broker")
+def test_a_worker_with_the_senders_id_needs_no_address_of_the_sender(threaded, configure, tmp_path):
+    configure("127.0.0.1:1")
+    with_id(tmp_path, "a" * 12)
+    data = pickle.dumps(TicketBroker.from_config().lock("a"))
+    configure(threaded.address)
+    with_id(tmp_path, "a" * 12)
+    with pickle.loads(data) as ticket:
+        assert ticket.key == "a"
+
+
+@pytest.mark.usefixtures("broker")
+def test_a_worker_whose_file_has_no_id_expects_the_senders(threaded, configure, tmp_path):
+    with_id(tmp_path, "a" * 12)
+    data = pickle.dumps(TicketBroker.from_config())
+    configure(threaded.address)
+    worker = pickle.loads(data)
+    assert worker.wait_ready_sync(10)
+    assert "this program uses cluster aaaa" in worker._settings.access.identity.node_refusal("b" * 12)
+
+
+def test_addresses_from_an_argument_or_a_variable_ignore_the_files_id(configure, tmp_path, monkeypatch):
+    configure("127.0.0.1:1")
+    with_id(tmp_path, "a" * 12)
+    brokers = [TicketBroker.from_config(), TicketBroker.from_config(addrs=["127.0.0.1:2"])]
+    monkeypatch.setenv("TICKETING_ADDRS", "127.0.0.1:2")
+    brokers.append(TicketBroker.from_config())
+    assert [each._settings.access.identity.cluster_id for each in brokers] == ["a" * 12, "", ""]

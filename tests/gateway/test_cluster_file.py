@@ -109,7 +109,7 @@ async def test_broker_adds_a_moved_node_and_keeps_the_old_one_until_that_route_f
     await start(file=file)
     write(new, kept)
     await soon(lambda: events)
-    assert file.reload_broker("own") == ((new, kept, old), "own", "off")
+    assert file.reload_broker("own")[:3] == ((new, kept, old), "own", "off")
     assert file.routes() == [((old, kept), "off"), ((new, kept), "off")]
     file.record_success(file.routes()[1])
     assert file.reload_broker("own").addrs == (new, kept)

@@ -126,7 +126,10 @@ def test_ready_needs_a_verdict_and_every_open_state_can_fail() -> None:
 def test_the_longest_banner_fits() -> None:
     domain = format_domain(2**62 - 1, 2**64 - 1)
     address = "h" * 114 + ":65535"
-    banner = Banner(NONCE, True, True, 2**62 - 1, domain, address)
+    flags = {name: True for name, default in Banner._field_defaults.items() if default is False}
+    banner = Banner(
+        "n" * 43, first_token=2**62 - 1, domain=domain, node_address=address, cluster_id="f" * 12, **flags
+    )
     line = build_banner(banner)
     assert len(line) <= LINE_BYTES_MAX
     assert parse_banner(line[:-1]) == banner

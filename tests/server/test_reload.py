@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tests.server.scripted import scripted_server
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
 from ticketing.operate.config.load import load_node
+from ticketing.server.run import start_problem
 from ticketing.server.shell.state_dir import StateLock
 
 
@@ -24,9 +25,11 @@ def test_a_member_refuses_the_files_of_a_standalone_node(on_loop, tmp_path, monk
     on_loop(scenario())
 
 
-def new_node(root, nodes, **options):
+def new_node(root, nodes, cluster_id="", **options):
     """Create a cluster with new secrets, and return the directory of its first node."""
-    write_cluster(plan_cluster(nodes=nodes, tls=False, now_ms=1, **options), root)
+    write_cluster(
+        plan_cluster(nodes=nodes, tls=False, now_ms=1, **options)._replace(cluster_id=cluster_id), root
+    )
     return root / "node-1"
 
 
@@ -45,7 +48,7 @@ async def running_from(folder):
 @pytest.mark.parametrize(
     ("nodes", "replaced"), [(1, "the directory"), (3, "the directory"), (3, "the files")]
 )
-async def test_a_node_refuses_the_files_of_another_cluster(tmp_path, nodes, replaced):
+async def test_a_node_without_an_id_refuses_the_files_of_another_cluster(tmp_path, nodes, replaced):
     folder = new_node(tmp_path / "ours", nodes)
     async with running_from(folder) as server:
         service, before = server.service, server.service.settings
@@ -87,3 +90,19 @@ async def test_a_node_that_has_lost_its_state_still_drops_a_token(tmp_path):
         (folder / "node.toml").write_text((folder / "node.toml").read_text().replace(token, "new"))
         assert await server.service.reload() is None
         assert server.service.settings.node.client_tokens == ("new",)
+
+
+async def test_cluster_ids_decide_whatever_else_the_files_share(tmp_path):
+    folder = new_node(tmp_path / "ours", 3, "a" * 12)
+    async with running_from(folder) as server:
+        service, file = server.service, folder / "node.toml"
+        own, text = service.settings.node.cluster_id, file.read_text()
+        file.write_text(text.replace(own, "b" * 12))
+        assert (
+            f"it names cluster {'b' * 12}, but this node is part of cluster {own}" in await service.reload()
+        )
+        assert "belongs to another cluster" in start_problem(load_node(folder).settings)
+
+        file.write_text(text.replace(f'cluster_id = "{own}"', ""))
+        assert (await service.reload(), service.settings.node.cluster_id) == (None, own)
+        assert start_problem(load_node(folder).settings) == ""

@@ -53,6 +53,7 @@ class WireSession(asyncio.Protocol):
         self.leader: str | None = None
         """The most recently announced leader."""
         self.last = ""
+        self.members: list[str] = []
         self.unasked: list[Response] = []
         """Responses that match no request."""
 
@@ -108,6 +109,8 @@ class WireSession(asyncio.Protocol):
         letter = chr(opcode)
         if opcode == frames.LEADER:
             self.leader = key.decode()
+        elif opcode == frames.MEMBERS:
+            self.members = key.decode().split()
         elif opcode in (frames.MOVED, frames.ERROR):
             self.last = letter + key.decode()
         else:

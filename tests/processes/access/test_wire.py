@@ -63,6 +63,7 @@ REQUESTS = ACQUIRES | READS | ON_GRANTS
 WITHOUT_KEY = {
     "H": frames.encode_hello(b"shop/a"),
     "F": frames.encode_reads_queue_full(),
+    "O": frames.encode_members(),
     "\n": frames.KEEPALIVE,
 }
 HOLDERS = [ACQUIRES[name][0] for name in ("Q", "W last of a set", "W permit", "W reader")]

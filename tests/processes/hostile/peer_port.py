@@ -52,7 +52,17 @@ async def impostor(
     """Return a peer that claims this identity, by default in the target's domain."""
     if not domain:
         domain = (await wait_status(target.node))["domain"].partition(".")[2]
-    facts = LinkIdentity("node-3", node_id, incarnation, domain, "", "", "0", cluster_version=FINISHED)
+    facts = LinkIdentity(
+        "node-3",
+        node_id,
+        incarnation,
+        domain,
+        "",
+        "",
+        "0",
+        cluster_version=FINISHED,
+        supported_version=FINISHED,
+    )
     return Impostor(facts, ReportedState(term, None, 1 << 40))
 
 

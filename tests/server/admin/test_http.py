@@ -517,3 +517,24 @@ def test_configured_token_is_trimmed_but_never_to_nothing(on_loop, tmp_path, con
             assert (await request(server, "GET", "/v1/status", token=sent))[0] == status
 
     on_loop(scenario())
+
+
+async def test_a_request_for_another_cluster_is_refused_before_its_token_is_checked(tmp_path: Path) -> None:
+    async with admin_server(tmp_path) as server:
+        service = server.service
+        node = msgspec.structs.replace(service.settings.node, cluster_id="a" * 12)
+        service.settings = msgspec.structs.replace(service.settings, node=node)
+        for wanted, token, expected in (
+            ("a", TOKEN, 200),
+            ("a", "wrong", 401),
+            ("b", TOKEN, 421),
+            ("b", "x", 421),
+        ):
+            status, head, _ = await raw_http.request_raw(
+                service.spec.admin,
+                "GET",
+                "/v1/status",
+                token=token,
+                headers=f"Ticketing-Cluster: {wanted * 12}\r\n",
+            )
+            assert (status, f"Ticketing-Cluster: {'a' * 12}" in head) == (expected, True)

@@ -1,4 +1,4 @@
-"""A process that may hold weights has cluster version 2, whatever its own file says."""
+"""A process has the highest cluster version that it has heard of, whatever its own file says."""
 
 import msgspec
 import pytest
@@ -58,6 +58,15 @@ def test_one_file_raises_every_node(first):
     cluster.world.run(100 * MS)
     assert (versions(cluster), allows_weights(cluster)) == ([2, 2, 2], True)
     assert sorted(each.up.status().configured_cluster_version for each in cluster.machines) == [1, 1, 2]
+
+
+@pytest.mark.parametrize("before", [1, 2])
+def test_version_3_spreads_and_is_saved(before):
+    cluster = formed(cluster_version=before, resume_ns=900 * SECOND)
+    write_file(cluster.followers[0], 3)
+    cluster.world.run(100 * MS)
+    assert (versions(cluster), allows_weights(cluster)) == ([3, 3, 3], True)
+    assert [stop(machine) for machine in cluster.machines] == [3, 3, 3]
 
 
 def test_a_follower_is_raised_before_the_first_entry_that_a_raised_leader_sends():

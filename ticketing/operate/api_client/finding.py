@@ -18,6 +18,7 @@ _URGENT_NOTICES = (
     "cut_off",
     "not_responding",
     "slow_leader",
+    "slow_follower",
     *CLOCK_CODES,
 )
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from ticketing.common.advice import Duration, Prose, cmd
 from ticketing.operate.api_client.finding import Finding
-from ticketing.operate.api_client.slow_leader import slow_leader_findings
+from ticketing.operate.api_client.slow_nodes import slow_follower_findings, slow_leader_findings
 from ticketing.protocol.fields import escaped
 from ticketing.protocol.reports.models import LimitUse, NodeStatus, StuckKey
 
@@ -40,6 +40,7 @@ def application_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> 
     """Yield the fault and the notices. `leader` is the serving leader's status, or an empty one."""
     yield from _shut_out(leader, statuses)
     yield from slow_leader_findings(leader, statuses)
+    yield from slow_follower_findings(leader, statuses)
     yield from _wrong_tokens(statuses)
     if leader.locks.stuck.key:
         yield _stuck(leader.locks.stuck)

@@ -7,7 +7,7 @@ from tests.support.waiting import until_async
 from ticketing.protocol import frames
 
 NPM_ACQUIRE = b"A" + struct.pack(">HH", 0, 200) + b"concert/seat-17\n"
-"""npm `saro-ticketing` 0.1.0 sends no owner, so a node reads "concert/" as the owner and locks "seat-17"."""
+"""npm `saro-ticketing` 0.1.0 sends no owner, so "concert/" stands where the owner belongs."""
 
 
 async def test_legacy_sessions_are_counted_and_refused_after_a_reload(make_cluster, open_session):

@@ -62,6 +62,22 @@ def replace(cluster, old, host):
     return new
 
 
+def test_clients_that_ask_get_each_new_list_of_members_once():
+    cluster = formed()
+    old, follower = cluster.followers
+    *asking, silent = [cluster.connect(machine) for machine in (cluster.leader, follower, follower)]
+    for client in asking:
+        client.send(frames.encode_members() * 2)
+    before = {machine.spec.client for machine in cluster.machines}
+    cluster.world.run(10 * MS)
+    after = before - {old.spec.client} | {replace(cluster, old, "elsewhere").spec.client}
+    assert after != before
+    for client in asking:
+        lists = [set(reply[4].decode().split()) for reply in client.replies_with(frames.MEMBERS)]
+        assert lists == [before, after]
+    assert not silent.replies_with(frames.MEMBERS)
+
+
 @pytest.mark.costly(quick=1)
 @pytest.mark.parametrize("host", ["b", "elsewhere"])
 @pytest.mark.parametrize("since", ["nothing", "restarts", "lost disks", "a new domain"])

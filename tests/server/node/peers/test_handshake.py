@@ -558,3 +558,46 @@ def test_peer_without_a_common_format_is_refused() -> None:
     assert pair.acceptor.feed(_hello(FORMAT + 1, FORMAT + 2)) == b""
     assert failure(pair.acceptor).reason == "format"
     assert f"{FORMAT + 1} to {FORMAT + 2}" in failure(pair.acceptor).text
+
+
+def between(near: dict[str, object], far: dict[str, object]) -> Pair:
+    replace = msgspec.structs.replace
+    pair = Pair(
+        dialler=Host(replace(facts(), **near)), acceptor=Host(replace(facts("node-2", 2, 202), **far))
+    )
+    pair.run()
+    return pair
+
+
+@pytest.mark.parametrize("swapped", [False, True])
+@pytest.mark.parametrize(
+    ("one", "other", "reason"),
+    [
+        ({"cluster_id": "a" * 12}, {"cluster_id": "a" * 12}, None),
+        ({"cluster_id": "a" * 12}, {}, None),
+        ({"cluster_id": "a" * 12}, {"cluster_id": "b" * 12}, Refusal.OTHER_CLUSTER),
+        ({"cluster_id": "a" * 12}, {"cluster_id": "b" * 12, "cluster_version": 2}, Refusal.OTHER_CLUSTER),
+        ({"cluster_version": 2, "supported_version": 3}, {"cluster_version": 2}, None),
+        ({"cluster_version": 3, "supported_version": 3}, {"cluster_version": 2}, Refusal.UNSUPPORTED),
+        ({"supported_version": 3}, {"cluster_version": 4, "supported_version": 4}, Refusal.UNSUPPORTED),
+        (
+            {"cluster_version": 3, "supported_version": 3},
+            {"cluster_version": 3, "supported_version": 4},
+            None,
+        ),
+    ],
+)
+def test_a_link_needs_one_cluster_id_and_a_version_that_both_support(one, other, reason, swapped) -> None:
+    pair = between(other, one) if swapped else between(one, other)
+    for end in (pair.dialler, pair.acceptor):
+        assert (failure(end).reason if isinstance(end.outcome, LinkFailure) else None) == reason
+
+
+def test_a_node_of_another_cluster_cannot_retire_the_dialler() -> None:
+    pair = Pair(dialler=Host(msgspec.structs.replace(facts(), cluster_id="a" * 12)))
+    far = Host(msgspec.structs.replace(facts("node-2", 2, 202), cluster_id="b" * 12))
+    pair.acceptor = PeerHandshake(
+        ACCEPTOR, far, (SECRET,), b"a" * NONCE_BYTES, is_retired=lambda _facts: True
+    )
+    pair.run()
+    assert failure(pair.dialler).reason == Refusal.OTHER_CLUSTER

@@ -206,6 +206,12 @@ class LockManager:
                 other_limits = options is not None and options.other_limits
                 waiter.group = Group(tuple(keys), limit, other_limits, weight)
                 valid = valid and is_valid_group(keys, limit, weight)
+        elif (
+            op == frames.ACQUIRE
+            and (other := frames.ownerless_key(owner, key))
+            and session.rights.allows(other)
+        ):
+            waiter.group = Group((key, other), 0)  # Nothing tells which of the two keys the client means.
         # Owner 0 is out of range because it means "no new owner" in a command.
         if wait > WAIT_MAX or not LEASE_MIN <= lease <= LEASE_MAX or not owner or not valid:
             self._replies.busy(waiter, key, "busy_range")

@@ -81,7 +81,7 @@ class SessionAccess:
             if not ident or all(map(rights.allows, keys)):  # Owner 0 is a clock sample.
                 return b""
             key = keys[0]
-        elif op in (frames.HELLO, frames.READS_QUEUE_FULL) or rights.allows(key):
+        elif op in frames.INTRODUCTIONS or rights.allows(key):
             return b""
         self.denied[rights.name] = self.denied.get(rights.name, 0) + 1
         if session.reads_denied or op == frames.INSPECT:

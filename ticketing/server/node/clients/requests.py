@@ -209,7 +209,7 @@ class Requests:
         for request in requests:
             if session.ended:
                 return
-            if request[0] in (frames.HELLO, frames.READS_QUEUE_FULL, frames.MEMBERS):
+            if request[0] in frames.INTRODUCTIONS:
                 self._introduce(session, request[0], request[4])
             elif request[0] == frames.W and not request[3]:
                 _sample_clock(session, request[4], now_ns)

@@ -21,7 +21,7 @@ from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
-from ticketing.protocol.releases import FINISHED, OLDEST, WEIGHTS, is_too_old
+from ticketing.protocol.releases import OLDEST, WEIGHTS, is_too_old
 from ticketing.server.node.peers.framing import (
     HANDSHAKE_BYTES_MAX,
     HEADER,
@@ -421,7 +421,10 @@ class PeerHandshake:
             return Refusal.TOO_OLD
         if wanted and wanted != found:
             return Refusal.OTHER_PLACE
-        if peer.facts.supported_version < own.cluster_version or peer.facts.cluster_version > FINISHED:
+        if (
+            peer.facts.supported_version < own.cluster_version
+            or own.supported_version < peer.facts.cluster_version
+        ):
             return Refusal.UNSUPPORTED
         if own.cluster_version < peer.facts.cluster_version:
             return Refusal.CHANGED  # The host takes the peer's version when it learns of this refusal.

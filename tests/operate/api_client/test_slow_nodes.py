@@ -1,11 +1,11 @@
-"""Which response times make the leader, node-1, slow."""
+"""Which response times make the leader, node-1, or a follower slow."""
 
 import pytest
 
 from tests.support.response_times import LAYOUTS, measured
 from tests.support.statuses import replies
 from ticketing.operate.api_client.health import cluster_health
-from ticketing.operate.api_client.slow_leader import slow_leader_findings
+from ticketing.operate.api_client.slow_nodes import slow_leader_findings
 from ticketing.protocol.reports.models import NodeStatus, parse
 from ticketing.server.node.membership.fitness import LASTING_MS
 
@@ -49,3 +49,20 @@ def test_a_leader_is_not_named_during_or_just_after_a_rush():
     bodies = measured(LAYOUTS["delayed leader"][0])
     bodies[0]["process"] |= {"loop_busy": 0.01, "loop_busy_peak": 0.9}
     assert remedies(bodies) == []
+
+
+def stalling(bodies):
+    return [each.nodes for each in cluster_health(replies(*bodies)).having("slow_follower")]
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_distance_and_a_slow_leader_name_no_follower(layout):
+    assert stalling(measured(LAYOUTS[layout][0])) == []
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_follower_that_answers_slowly_and_measures_no_delay_is_named(size):
+    bodies = measured([[0 if a == b else 130 if b == 1 else 1 for b in range(size)] for a in range(size)])
+    assert stalling(bodies) == [("node-2",)]
+    bodies[0]["process"] |= {"loop_busy_peak": 0.9}
+    assert stalling(bodies) == []

@@ -1,7 +1,7 @@
-"""Name a leader that reaches a majority much more slowly than another voter would.
+"""Name a leader that reaches a majority much more slowly than another voter would, and a follower that keeps stalling.
 
-It is only a notice, and no node acts on it, because an operator may have placed the leader near the clients. The alert
-TicketingLeaderSlow compares the same times, but does not ask whether the faster voter is fit to lead.
+Both are only notices, and no node acts on them, because an operator may have placed the leader near the clients. The
+alert TicketingLeaderSlow compares the same times, but does not ask whether the faster voter is fit to lead.
 """
 
 from collections.abc import Iterator, Sequence
@@ -44,6 +44,28 @@ def slow_leader_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> 
             + "; if the next leader is named too, raise every node's CPU limit"
         )
         yield Finding("slow_leader", problem, "notice", (leader.place,), remedy)
+
+
+def slow_follower_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Yield a notice for each follower that keeps stalling, unless a rush keeps the nodes busy.
+
+    A distant follower is not named. It measures the same delay as the others, but a stalled process measures nothing.
+    """
+    if (leader.process.loop_busy_peak or 0) > BUSY_WARNING:
+        return
+    times_ms = _majority_times_ms(leader, statuses)
+    for status in statuses:
+        own_ms = [ms for voter in status.raft.voters if (ms := voter.response_ms) is not None]
+        if status.place == leader.place or status.place not in times_ms or len(own_ms) < 2:
+            continue
+        time_ms, fastest_ms = times_ms[status.place], min(times_ms.values())
+        if is_much_slower(time_ms, max(fastest_ms, median(own_ms))):
+            problem = (
+                f"the follower {status.place} keeps stalling: in the last minute it answered the other nodes"
+                f" in {time_ms:.0f} ms, and the fastest node in {fastest_ms:.1f} ms"
+            )
+            remedy = "check its CPU limit and its host's load, because locks wait for it while other nodes are down"
+            yield Finding("slow_follower", problem, "notice", (status.place,), remedy)
 
 
 def _faults(status: NodeStatus) -> tuple[bool, ...]:
