@@ -28,6 +28,7 @@ from ticketing.operate.config.models import CLIENT, NamedToken
 from ticketing.operate.config.revision import read_revision
 from ticketing.operate.console.errors import CommandFailed
 from ticketing.operate.credentials import named
+from ticketing.operate.credentials.client_id import set_client_id
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints
 from ticketing.operate.deploy.kubernetes import CHART_VALUES, api, secrets, store
@@ -408,48 +409,123 @@ def test_recover_with_follows_the_values(namespace):
     assert [setting({"cluster": {"recover_with": "majority"}}), setting()] == ["majority", None]
 
 
-def cluster_versions(namespace):
+def identity(namespace):
+    """Return the cluster version and the ID that all nodes' published files have."""
     files = (text for name, text in namespace.secret("nodes").items() if re.fullmatch(r"node-\d\.toml", name))
-    return {tomllib.loads(text.decode())["cluster"].get("cluster_version") for text in files}
+    tables = (tomllib.loads(text.decode())["cluster"] for text in files)
+    (found,) = {(table.get("cluster_version", 1), table.get("cluster_id")) for table in tables}
+    return found
 
 
-def upgraded_release(namespace):
+def id_in_secrets(namespace, file="client.toml"):
+    """Return the ID that this file has in every Secret."""
+    published = (
+        namespace.secret(name)
+        for name in ("nodes", "client", "gateway")
+        if f"locks-{name}" in namespace.objects
+    )
+    (found,) = {tomllib.loads(data[file].decode()).get("cluster_id") for data in published if file in data}
+    return found
+
+
+def upgraded_release(namespace, version=2):
     """Store the directory of a release whose upgrade is not finished."""
     cluster = namespace.start_pod()
-    assert cluster_versions(namespace) == {2}
-    as_if_upgraded(cluster.root)
+    as_if_upgraded(cluster.root, version)
+    namespace.objects.pop("locks-nodes")
     delivery_for(cluster).publish()
 
 
-@pytest.mark.parametrize("values", [{"settings": {"limits": {"keys": 5000}}}, {"nodes": 1}])
-def test_an_upgraded_release_keeps_its_cluster_version(namespace, values):
+CHANGES = [{}, {"settings": {"limits": {"keys": 5000}}}, {"nodes": 1}]
+"""A lost admin pod, a new setting, and another size for a cluster that has not formed."""
+
+
+@pytest.mark.parametrize("client_id", [True, False])
+@pytest.mark.parametrize("values", CHANGES)
+def test_a_new_release_keeps_its_id_and_its_first_choice_for_clients(namespace, client_id, values):
+    namespace.start_pod(client_id=client_id, gateway=True)
+    version, cluster_id = identity(namespace)
+    assert (version, len(cluster_id)) == (3, 12)
+    expected = (3, cluster_id), cluster_id, cluster_id if client_id else None
+    assert (identity(namespace), id_in_secrets(namespace, "admin.toml"), id_in_secrets(namespace)) == expected
+    del namespace.objects["locks-nodes"], namespace.objects["locks-client"]
+    namespace.start_pod(client_id=not client_id, gateway=True, **values)
+    assert (identity(namespace), id_in_secrets(namespace, "admin.toml"), id_in_secrets(namespace)) == expected
+
+
+@pytest.mark.parametrize("version", [None, 2])
+@pytest.mark.parametrize("values", CHANGES)
+def test_an_upgraded_release_keeps_its_cluster_version_and_gets_no_id(namespace, version, values):
+    upgraded_release(namespace, version)
+    namespace.start_pod(client_id=True, gateway=True, monitoring=True, **values)
+    assert identity(namespace) == (version or 1, None)
+    assert (id_in_secrets(namespace), id_in_secrets(namespace, "admin.toml")) == (None, None)
+
+
+@pytest.fixture
+def finish(namespace, monkeypatch):
+    """Return a function that runs `finish-upgrade` with nodes whose kubelets are late."""
+
+    def finish(cluster):
+        mounted, loaded = [identity(namespace)], {}
+
+        def call(_access, address, _method, path, _body):
+            (node,) = (node for node in cluster.nodes() if node.spec.admin == address)
+            if path == "/v1/reload":
+                loaded[node.name] = mounted[-1]
+            process, (version, cluster_id) = (
+                {"loaded": local_fingerprints(node)},
+                loaded.get(node.name, mounted[0]),
+            )
+            return process | {
+                "process": process,
+                "cluster_id": cluster_id,
+                "cluster_version": version,
+                "configured_cluster_version": version,
+                "supported_cluster_version": 3,
+            }
+
+        monkeypatch.setattr("ticketing.operate.credentials.reload.call", call)
+        clock = SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: mounted.append(identity(namespace)))
+        monkeypatch.setattr(upgrade, "time", clock)
+        finished = upgrade.finish_upgrade(cluster, files_only=False, yes=True)
+        assert (finished.outcome.code, finished.unconfirmed) == (0, [])
+        assert mounted == [(2, None), (3, finished.cluster_id)]
+        return finished.cluster_id
+
+    return finish
+
+
+def test_finish_upgrade_outlasts_new_values_and_clients_get_the_id_only_on_request(namespace, finish):
     upgraded_release(namespace)
-    namespace.start_pod(**values)
-    assert cluster_versions(namespace) == {None}
+    before, values = namespace.secret("client"), {"client_id": True, "gateway": True}
+    cluster_id = finish(namespace.start_pod(**values))
+    cluster = namespace.start_pod({"limits": {"keys": 5000}}, **values)
+    assert (identity(namespace), id_in_secrets(namespace, "admin.toml")) == ((3, cluster_id), cluster_id)
+    assert (namespace.secret("client"), id_in_secrets(namespace)) == (before, None)
+    set_client_id(cluster, present=True)
+    cluster = namespace.start_pod(gateway=True)
+    assert id_in_secrets(namespace) == cluster_id
+    set_client_id(cluster, present=False)
+    assert namespace.secret("client") == before
 
 
-def test_finish_upgrade_waits_for_the_kubelet_and_outlasts_new_values(namespace, monkeypatch):
+def test_a_backup_from_before_finish_upgrade_takes_the_id_away_only_on_request(namespace, finish):
     upgraded_release(namespace)
-    cluster, mounted, loaded = namespace.start_pod(), [1], {}
+    cluster = namespace.start_pod()
+    backup = namespace.objects["locks-cluster"]
+    cluster_id = finish(cluster)
+    namespace.objects["locks-cluster"] = backup
+    for attempt in (namespace.run_once, namespace.start_pod):
+        with pytest.raises(
+            CommandFailed, match=f"have the cluster ID {cluster_id}, but it has none"
+        ) as refusal:
+            attempt()
+    assert identity(namespace) == (3, cluster_id)
 
-    def call(_access, address, _method, path, _body):
-        (node,) = (node for node in cluster.nodes() if node.spec.admin == address)
-        if path == "/v1/reload":
-            loaded[node.name] = mounted[-1]
-        process, version = {"loaded": local_fingerprints(node)}, loaded.get(node.name, 1)
-        return process | {
-            "process": process,
-            "cluster_version": version,
-            "configured_cluster_version": version,
-        }
-
-    monkeypatch.setattr("ticketing.operate.credentials.reload.call", call)
-    clock = SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: mounted.extend(cluster_versions(namespace)))
-    monkeypatch.setattr(upgrade, "time", clock)
-    finished = upgrade.finish_upgrade(cluster, files_only=False, yes=True)
-    assert (finished.outcome.code, finished.unconfirmed, mounted) == (0, [], [1, 2])
-    namespace.start_pod({"limits": {"keys": 5000}})
-    assert cluster_versions(namespace) == {2}
+    assert re.search("delete secret locks-nodes.* finish-upgrade", str(refusal.value.hint))
+    del namespace.objects["locks-nodes"]
+    assert finish(namespace.start_pod()) == cluster_id
 
 
 def test_an_idle_pass_writes_nothing_and_needs_no_lock(namespace):

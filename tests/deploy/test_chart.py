@@ -120,7 +120,7 @@ def test_nodes_restart_for_a_setting_but_not_for_a_resize_or_the_gateway():
         return objects(values)["StatefulSet", "ticketing-node"]["spec"]["template"]
 
     default = pod("")
-    assert pod("nodes=5,gateway.enabled=true,monitoring.enabled=true") == default
+    assert pod("nodes=5,gateway.enabled=true,monitoring.enabled=true,clientId=false") == default
     assert pod("settings.log.level=debug") != default
 
 
@@ -157,6 +157,11 @@ def test_a_bundle_of_roots_replaces_the_ca_of_the_secret(roots, source):
         for item in each["items"]
     }
     assert files == {"ca.crt": source} | {name: ("secret", "own", name) for name in ("tls.crt", "tls.key")}
+
+
+def test_the_admin_pod_learns_whether_clients_get_the_id():
+    found = [admin_values(objects(values)).client_id for values in ("", "clientId=false", "clientId=null")]
+    assert found == [True, False, False]
 
 
 def test_the_reused_values_of_2_0_render_the_same_pods():
@@ -225,7 +230,8 @@ def test_schema_allows_every_setting_that_the_chart_does_not_manage():
         for key in table.type.__struct_fields__
     }
     managed = {"node.place", "node.state", "node.insecure", "cluster.nodes", "cluster.generation"}
-    assert allowed == known - managed - {"cluster.cluster_version"}  # Only `finish-upgrade` may raise it.
+    # Only `finish-upgrade` may change these two.
+    assert allowed == known - managed - {"cluster.cluster_version", "cluster.cluster_id"}
 
 
 def test_chart_agrees_with_deploy_kubernetes(tmp_path):

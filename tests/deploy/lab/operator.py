@@ -100,17 +100,26 @@ class Operator:
         return int(token)
 
     def remove_cluster_version(self):
-        """Make a directory from `init` look like that of a cluster whose upgrade is not finished."""
-        self.shell("sed -i '/^cluster_version = /d' ticketing-cluster/node-*/node.toml")
+        """Make a directory from `init` look like that of a cluster from before 2.0, which has no ID."""
+        files = "ticketing-cluster/node-*/node.toml ticketing-cluster/*.toml"
+        self.shell(f"sed -i -E '/^cluster_(version|id) = /d' {files}")
+
+    def identity(self):
+        """Return the cluster version and the ID on which the nodes of the healthy cluster agree."""
+        (found,) = {(node["cluster_version"], node.get("cluster_id")) for node in self.healthy()["nodes"]}
+        return found
 
     @contextlib.contextmanager
     def finishing_the_upgrade(self):
-        """The cluster must refuse a weight before the block, and grant one after it."""
+        """The cluster must refuse a weight before the block. After it, it must grant one and have an ID."""
+        assert self.identity() == (1, None)
         weighted = "acquire pool --limit 3 --weight 2 --wait 30 --lease 1"
         refusal = self.try_shell(f"{self.ticketing} {weighted}")
         assert (refusal.returncode != 0, "finish-upgrade" in refusal.stderr) == (True, True)
         yield
         assert self.run(weighted)["slots"] == [0, 1]
+        version, cluster_id = self.identity()
+        assert (version, bool(cluster_id)) == (3, True)
 
     @contextlib.contextmanager
     def resuming(self):

@@ -69,6 +69,11 @@ clusterDomain: cluster.local
 # Replaces the prefix of all names, which is RELEASE-ticketing, or the release name if that contains "ticketing".
 fullnameOverride: ""
 
+# Writes the cluster's ID into the client Secrets, so that applications use no node of another cluster. The libraries
+# of 2.0 reject that key, so set this to false if any application has one. Only the first install reads this value.
+# Later, run `ticketing config add-id` in the admin pod.
+clientId: true
+
 credentials:
   # A Secret with the keys client-token, admin-token and peer-secret. Only the first install reads it.
   # If this is empty, the admin pod generates them.

@@ -10,6 +10,7 @@ import time
 
 import yaml
 
+from tests.deploy.lab.kubernetes.images import REPOSITORY
 from tests.deploy.lab.kubernetes.lab import FOLDER, WORKERS
 from tests.deploy.lab.machines import wait_for
 from tests.deploy.lab.operator import CLIENT, Operator
@@ -45,6 +46,8 @@ class KubernetesOperator(Operator):
     within_s = 420
     pod = "ticketing-node-1"
     """The pod in which the test runs its own `ticketing` commands."""
+    client_image = "1"
+    """The tag of the image that runs the client."""
     at_directory = IN_ADMIN_POD
     """Precedes a command that needs the cluster directory."""
     undo_scale = f"{CHANGE} --force-conflicts --wait"
@@ -250,6 +253,7 @@ class KubernetesOperator(Operator):
             )
             pod["spec"]["containers"][0]["volumeMounts"].append({"name": team, "mountPath": f"/etc/{team}"})
         pod["metadata"]["name"] = "client"
+        pod["spec"]["containers"][0]["image"] = f"{REPOSITORY}:{self.client_image}"
         pod["spec"]["containers"][0]["command"] = [
             "python",
             "-c",

@@ -47,10 +47,11 @@ def install_the_last_release(operator):
     operator.shell(f"{ADMIN} token add --name billing")
 
 
-def test_last_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(lab):
+def test_last_release_upgrades_rolls_back_and_gets_its_id_under_load(lab):
     """This comes first, so that the other tests' release does not run beside it."""
     with own_namespace(lab) as operator:
         install_the_last_release(operator)
+        operator.client_image = "last"  # Its library rejects a file with an ID.
         client, nodes = operator.get("secret ticketing-client")["data"], operator.node_ids()
         with operator.client("billing"):
             operator.follow(
@@ -58,6 +59,7 @@ def test_last_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(la
             )
             assert (operator.images(), operator.versions()) == ({"2"}, {__version__})
             assert operator.get("secret ticketing-client")["data"] == client
+            assert operator.identity() == (2, None)
             settings = operator.secret_file("nodes", "node-1.toml")
             assert (b"auto_recover" in settings, b"stop_wait_s = 5\n" in settings) == (True, True)
             assert "error" not in operator.shell("kubectl logs deploy/ticketing-admin")
@@ -71,10 +73,27 @@ def test_last_release_upgrades_and_rolls_back_with_its_locks_and_its_settings(la
 
             operator.follow("kubernetes", "Upgrade")
             pods = operator.pod_ids()
-            # The last release creates a finished cluster, in which the command must change nothing.
-            assert "The upgrade is finished" in operator.follow("kubernetes", "Finish the upgrade")
+            assert operator.identity() == (2, None)
+            output = operator.follow("kubernetes", "Finish the upgrade")
+            version, cluster_id = operator.identity()
+            assert (version, f"the ID {cluster_id}" in output) == (3, True)
             assert (operator.pod_ids(), operator.node_ids()) == (pods, nodes)
-            assert operator.run("acquire pool --limit 3 --weight 2 --wait 30 --lease 1")["slots"] == [0, 1]
+
+            operator.follow("kubernetes", "Change a setting")
+            operator.shell("kubectl delete pod --selector app.kubernetes.io/component=admin")
+            operator.shell("kubectl rollout status deploy/ticketing-admin")
+            operator.follow("kubernetes", "Replace a lost volume")
+            assert operator.identity() == (3, cluster_id)
+            assert operator.get("secret ticketing-client")["data"] == client
+
+        operator.follow("kubernetes", "Give applications the cluster's ID")
+        assert cluster_id.encode() in operator.secret_file("client", "client.toml")
+        operator.shell("helm test ticketing")
+
+
+def test_new_release_has_an_id(operator):
+    version, cluster_id = operator.identity()
+    assert (version, cluster_id.encode() in operator.secret_file("client", "client.toml")) == (3, True)
 
 
 def test_upgrade_and_rollback_lose_no_lock(operator):

@@ -31,6 +31,7 @@
   "settings" (dict "tables" .Values.settings "checksum" (include "ticketing.checksum" .))
   "ownCertificate" (not (empty .Values.tls.existingSecret))
   "ownCredentials" (not (empty .Values.credentials.existingSecret))
+  "clientId" (not (empty .Values.clientId))
   "gateway" .Values.gateway.enabled
   "gatewayHosts" $gatewayHosts
   "monitoring" .Values.monitoring.enabled

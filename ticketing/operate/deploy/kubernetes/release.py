@@ -44,6 +44,8 @@ class Release(msgspec.Struct, rename="camel"):
     monitoring: bool
     helm_name: str
     """The name by which Helm knows the release."""
+    client_id: bool = False
+    """Whether a new cluster's client files get its ID. The chart of 2.0 lacks this value."""
 
     @classmethod
     def from_environment(cls) -> Release:

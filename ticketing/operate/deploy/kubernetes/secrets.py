@@ -55,9 +55,9 @@ def mounted_secrets(cluster: DeployedCluster) -> dict[str, SecretData]:
     """Return the Secrets `nodes` and `client`. Their full names start with that of the Service."""
     flags = ConnectionFlags(config=str(cluster.path))
     access, admin = find_access(flags, {}, cluster.path), find_admin(flags, {}, cluster.path)
-    client = access_files("client", access.tls, addrs=access.addrs, token=access.token)
+    client = access_files("client", access.tls, access.cluster_id, addrs=access.addrs, token=access.token)
     listed = [{"name": spec.name, "admin": spec.admin} for spec in cluster.specs]
-    nodes = client | access_files("admin", admin.tls, token=admin.token, nodes=listed)
+    nodes = client | access_files("admin", admin.tls, admin.cluster_id, token=admin.token, nodes=listed)
     for name, node in cluster.nodes.items():
         nodes |= _node_files(name, node)
     return {"nodes": nodes, "client": client}
@@ -68,9 +68,15 @@ def encoded(data: SecretData) -> dict[str, str]:
     return {file: base64.b64encode(content).decode() for file, content in data.items()}
 
 
-def access_files(role: str, tls: str, **config: object) -> SecretData:
-    """Return `client.toml` or `admin.toml`, and the CA file that it names."""
+def access_files(role: str, tls: str, cluster_id: str, **config: object) -> SecretData:
+    """Return `client.toml` or `admin.toml`, and the CA file that it names.
+
+    `cluster_id` must come from the directory's file of that name, and not from a node's. The libraries of 2.0 reject
+    the key, so only the operator may decide that applications get it.
+    """
     files = {}
+    if cluster_id:
+        config["cluster_id"] = cluster_id
     if Path(tls).is_absolute():  # A CA file rather than a mode such as "off".
         files[f"{role}.ca.pem"] = read_bytes(Path(tls))
         tls = f"{role}.ca.pem"

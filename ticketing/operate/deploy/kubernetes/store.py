@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ticketing.common.advice import cmd
 from ticketing.common.inputs.client_file import read_client_file
 from ticketing.common.inputs.files import read_bytes
 from ticketing.common.inputs.layout import CLIENT_FILE, FORMER_FOLDER
@@ -31,8 +32,10 @@ from ticketing.operate.config.credentials.revisions import revision_of
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.journal import digest, lock_directory
 from ticketing.operate.config.edit import replace_file
+from ticketing.operate.config.identity import id_of
 from ticketing.operate.config.issuing import make_node_certificate
 from ticketing.operate.config.revision import read_revision
+from ticketing.operate.config.stored_form import table_in
 from ticketing.operate.console.errors import CommandFailed, ExitCode
 from ticketing.operate.deploy.cluster import DeployedCluster, read_cluster
 from ticketing.operate.deploy.kubernetes import api
@@ -118,20 +121,28 @@ def belongs_to_release(root: Path) -> bool:
 
 
 def require_current(release: Release, root: Path) -> None:
-    """Fail if the stored directory has missed a change of credentials, as one from an old backup has."""
+    """Fail if the stored directory has missed the cluster's ID or a change of credentials, as an old backup has."""
     published = (api.get(release.secret_path("nodes")) or {}).get("data", {}).get("node-1.toml")
     if not published or not is_stored(root):
         return
-    revision = read_revision(base64.b64decode(published).decode(errors="replace"))[0]
+    text = base64.b64decode(published).decode(errors="replace")
     with stored_copy(root) as copy:
-        if revision <= revision_of(ClusterDirectory(copy).all_nodes()):
-            return
-    raise CommandFailed(
-        f"the Secret {release.name}-cluster is out of date: the nodes have newer credentials; nothing was changed",
-        ExitCode.UNHEALTHY,
-        hint="restore it from a newer backup; to use it anyway, which can bring revoked credentials back, run "
-        + release.kubectl("delete", "secret", f"{release.name}-nodes"),
+        nodes = ClusterDirectory(copy).all_nodes()
+        revision, stored_id = revision_of(nodes), id_of(nodes)
+    hint = (
+        "restore it from a newer backup; to use it anyway, which can bring revoked credentials back, run "
+        + release.kubectl("delete", "secret", f"{release.name}-nodes")
     )
+    if (cluster_id := table_in(text, "cluster").get("cluster_id", stored_id)) != stored_id:
+        difference = f"the nodes have the cluster ID {cluster_id}, but it has {stored_id or 'none'}"
+        if not stored_id:
+            hint += ", and then " + cmd.FINISH_UPGRADE + " in the admin pod"
+    elif read_revision(text)[0] > revision:
+        difference = "the nodes have newer credentials"
+    else:
+        return
+    message = f"the Secret {release.name}-cluster is out of date: {difference}; nothing was changed"
+    raise CommandFailed(message, ExitCode.UNHEALTHY, hint=hint)
 
 
 def is_stored(root: Path) -> bool:
@@ -257,7 +268,7 @@ def _derived(release: Release, cluster: DeployedCluster) -> dict[str, SecretData
         secrets["nodes"]["invalid-settings"] = invalid.encode()
     if release.gateway:
         access = read_client_file(root / CLIENT_FILE)
-        secrets["gateway"] = access_files("client", access.tls, addrs=access.addrs)
+        secrets["gateway"] = access_files("client", access.tls, access.cluster_id, addrs=access.addrs)
         if release.gateway_hosts and exists(root / "gateway"):
             secrets["gateway"] |= {
                 name: read_bytes(root / "gateway" / name) for name in ("tls.crt", "tls.key")
