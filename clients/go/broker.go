@@ -74,7 +74,7 @@ func New(config Config, options ...BrokerOption) (*Broker, error) {
 		config.TLS = TLS(absolute(string(config.TLS)))
 	}
 	config.Addrs = append([]string(nil), config.Addrs...)
-	return start(&access{read: func() (Config, *Error) { return config, nil }}, options)
+	return start(&access{read: func() (Config, string, *Error) { return config, "", nil }}, options)
 }
 
 // FromConfig returns a broker for the cluster that the `ticketing` command would use.
@@ -83,7 +83,10 @@ func New(config Config, options ...BrokerOption) (*Broker, error) {
 // the current directory, in ./ticketing-cluster and in $XDG_CONFIG_HOME/ticketing. The variables TICKETING_ADDRS,
 // TICKETING_TOKEN and TICKETING_TLS override the file. The broker reads the file again before each dial, so it
 // picks up a new client token, CA or address list. It never changes to a weaker TLS mode, and it ignores a file that
-// lists no known address of its cluster.
+// belongs to another cluster.
+//
+// The broker uses only nodes of the cluster that the file's cluster_id names. If the file has none, or if
+// TICKETING_ADDRS is set, the broker stays with the cluster that it reaches first.
 func FromConfig(path string, options ...BrokerOption) (*Broker, error) {
 	file, err := findConfig(path)
 	if err != nil {
@@ -97,10 +100,11 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 	for _, option := range options {
 		option(&b.settings)
 	}
-	target, err := b.access.refresh()
+	target, err := access.load()
 	if err != nil {
 		return nil, err
 	}
+	access.last = target
 	if b.settings.logger == nil {
 		b.settings.logger = slog.Default()
 	}
@@ -112,7 +116,6 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 	b.engine = engine{
 		report: startReporter(b.settings.logger, b.settings.hook),
 		dial:   func(sl *slot) { b.goroutines.Go(func() { b.connect(sl) }) },
-		learn:  access.known.add,
 		random: systemRandom,
 		name:   clientName(b.settings.name),
 	}
@@ -121,7 +124,7 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 	if target.tls != nil && target.tls.InsecureSkipVerify {
 		b.engine.report.log(noCall, slog.LevelWarn, "TLS certificates are not verified; use a CA file outside tests")
 	}
-	b.engine.start(elapsed(), target.addresses)
+	b.engine.start(elapsed(), target)
 	b.goroutines.Go(b.runTimers)
 	return b, nil
 }

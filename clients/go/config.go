@@ -17,6 +17,8 @@ import (
 	"sync"
 	"unicode"
 	"unicode/utf8"
+
+	"ticketing/internal/wire"
 )
 
 // Config says how to reach a cluster.
@@ -89,6 +91,7 @@ func (t TLS) strength() int {
 // A target is a validated Config.
 type target struct {
 	addresses []string
+	clusterID string // empty unless the addresses come from a client.toml that has one
 	token     string
 	mode      TLS
 	ca        []byte
@@ -97,41 +100,44 @@ type target struct {
 
 // access keeps the last usable target.
 type access struct {
-	read      func() (Config, *Error)
+	read      func() (config Config, clusterID string, err *Error)
 	tlsSource string // where the user sets tls, such as " in /etc/client.toml"; empty for a Config
 
-	known knownAddresses
-
-	mu      sync.Mutex
+	mu      sync.Mutex // locked before the broker's
 	last    target
-	problem string
+	problem string // why the settings were last ignored, so that it is logged once
 }
 
-// refresh reads the settings again. If they are unusable it returns the previous ones, with an error the first time.
-func (a *access) refresh() (target, *Error) {
+// reload reads the settings again. If they are unusable or belong to another cluster, it returns the previous ones.
+func (b *Broker) reload() target {
+	a := b.access
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	next, err := a.load()
-	if err == nil {
-		a.last, a.problem = next, ""
-	} else if err.message != a.problem {
-		a.problem = err.message
-		return a.last, err
-	}
-	return a.last, nil
+	next, problem := a.load()
+	b.do(func(e *engine) {
+		level := slog.LevelWarn
+		if foreign := e.identity.checkTarget(next); foreign != nil && next.addresses != nil {
+			problem, level = foreign, slog.LevelError
+		}
+		if problem == nil {
+			a.last, a.problem = next, ""
+			e.configure(next)
+		} else if problem.message != a.problem {
+			a.problem = problem.message
+			e.report.log(noCall, level, "keeping the previous connection settings", "reason", problem.message)
+		}
+	})
+	return a.last
 }
 
+// load reads the settings. If only the TLS setting is unusable, it returns the others with the error.
 func (a *access) load() (t target, err *Error) {
-	config, err := a.read()
-	if err != nil {
+	var config Config
+	if config, t.clusterID, err = a.read(); err != nil {
 		return t, err
 	}
 	if t.addresses, err = parseAddresses(config.Addrs, keepSpelling); err != nil {
 		return t, err
-	}
-	if a.known.add(a.last.addresses...); a.last.addresses != nil && !a.known.hasAny(t.addresses) {
-		return t, newError(ErrInvalidInput, "the configuration now lists %s, and none of these is a known address of this "+
-			"cluster; restart the program to move it to another cluster", strings.Join(t.addresses, ", ")).because(errOtherCluster)
 	}
 	t.token = cmp.Or(trim(config.Token), config.Token)
 	switch t.mode = config.TLS; {
@@ -217,23 +223,25 @@ func findConfig(path string) (*configFile, *Error) {
 	return f, nil
 }
 
-func (f *configFile) read() (config Config, err *Error) {
+// read returns the file's cluster ID only if the addresses come from the file too.
+func (f *configFile) read() (config Config, clusterID string, err *Error) {
 	config = f.overrides
 	if f.path != "" && (config.Addrs == nil || config.Token == "" || config.TLS == "") {
 		file, err := f.readTOML()
 		if err != nil {
-			return config, err
+			return config, "", err
 		}
 		if config.Addrs == nil {
 			if config.Addrs, err = parseAddresses(file.Addrs, canonicalAddress); err != nil {
 				err.message = f.path + " has " + err.message
-				return config, err
+				return config, "", err
 			}
+			clusterID = file.clusterID
 		}
 		config.Token, config.TLS = cmp.Or(config.Token, file.Token), cmp.Or(config.TLS, file.TLS)
 	}
 	config.Addrs, err = parseAddresses(config.Addrs, canonicalAddress)
-	return config, err
+	return config, clusterID, err
 }
 
 func (f *configFile) tlsSource() string {
@@ -243,7 +251,13 @@ func (f *configFile) tlsSource() string {
 	return " in " + f.path
 }
 
-func (f *configFile) readTOML() (config Config, problem *Error) {
+// A fileConfig is the content of a client.toml.
+type fileConfig struct {
+	Config
+	clusterID string
+}
+
+func (f *configFile) readTOML() (config fileConfig, problem *Error) {
 	text, err := readText(f.path)
 	if err != nil {
 		return config, f.problem("cannot read the configuration: %v; pass the path of the cluster's client.toml", err).because(err)
@@ -261,8 +275,11 @@ func (f *configFile) readTOML() (config Config, problem *Error) {
 		case key == "addrs":
 			config.Addrs, valid = stringList(table[key])
 			expected = "a list of strings in quotes"
+		case key == "cluster_id":
+			config.clusterID, _ = table[key].(string)
+			valid, expected = wire.ValidClusterID(config.clusterID), "12 lower-case hex digits in quotes, as in the cluster's node.toml"
 		case field == nil:
-			return config, f.problem("%s has the unknown key %s; use addrs, token, token_file or tls", f.path, key)
+			return config, f.problem("%s has the unknown key %s; use addrs, token, token_file, tls or cluster_id", f.path, key)
 		default:
 			*field, valid = table[key].(string)
 		}

@@ -54,7 +54,7 @@ func TestFindingTheConfiguration(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Chdir(t.TempDir())
-			if got, err := file.read(); err != nil || !reflect.DeepEqual(got.Addrs, []string{"right:5225"}) || got.Token != "secret" {
+			if got, _, err := file.read(); err != nil || !reflect.DeepEqual(got.Addrs, []string{"right:5225"}) || got.Token != "secret" {
 				t.Errorf("got %+v, %v", got, err)
 			}
 		})
@@ -82,6 +82,8 @@ func TestABadConfigurationSaysWhatIsWrongAndShowsNoSecret(t *testing.T) {
 		"not as UTF-16 or ANSI":                "token = 'hunter\xe9'",
 		"unknown key a;":                       strings.Repeat("a.", 15) + "a = '''" + strings.Repeat("[.", 99) + "'''",
 		"value for token: it must be a string": "addrs = ['a']\ntoken = 1",
+		"value for cluster_id: it must be 12":  "addrs = ['a']\ncluster_id = 'hunter2'",
+		"value for cluster_id":                 "addrs = ['a']\ncluster_id = 123456789012",
 		"larger than 1 MiB":                    strings.Repeat("#", 1<<20+1),
 	}) {
 		t.Run(want, func(t *testing.T) {
@@ -127,6 +129,7 @@ func TestClientTOMLIsReadAsInEveryLibrary(t *testing.T) {
 			Addrs       []string
 			TLS         any
 			Error       *string
+			ClusterID   string `json:"cluster_id"`
 		}
 	}
 	data, err := os.ReadFile("../../tests/conformance/vectors/client_toml.json")
@@ -156,7 +159,8 @@ func TestClientTOMLIsReadAsInEveryLibrary(t *testing.T) {
 			if ca, ok := want.TLS.(map[string]any); ok {
 				want.TLS = filepath.Join(home, ca["file"].(string))
 			}
-			if err != nil || !reflect.DeepEqual(got.addresses, want.Addrs) || got.token != want.Token || string(got.mode) != want.TLS {
+			if err != nil || !reflect.DeepEqual(got.addresses, want.Addrs) || got.token != want.Token || string(got.mode) != want.TLS ||
+				got.clusterID != want.ClusterID {
 				t.Errorf("got %+v, %v", got, err)
 			}
 		})

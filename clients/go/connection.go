@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -45,20 +44,7 @@ func (c *connection) drain() {
 
 // connect dials a slot's address, and then serves the session until it ends.
 func (b *Broker) connect(sl *slot) {
-	target, problem := b.access.refresh()
-	b.do(func(e *engine) {
-		if problem != nil {
-			level := slog.LevelWarn
-			if problem.cause == errOtherCluster {
-				level = slog.LevelError
-			}
-			e.report.log(noCall, level, "keeping the previous connection settings", "reason", problem.message)
-		}
-		if !e.stopped {
-			e.configure(target.addresses)
-		}
-	})
-	c, g, err := b.open(sl, target)
+	c, g, err := b.open(sl, b.reload())
 	if err != nil {
 		b.do(func(e *engine) { e.dialFailed(sl, err) })
 		return
@@ -144,6 +130,10 @@ func (b *Broker) handshake(sl *slot, c *connection, config *tls.Config, host, to
 	var err error
 	if g.Banner, err = wire.ParseBanner(line); err != nil {
 		return g, newError(ErrProtocol, "%v; use the node's client port, 5225 by default", err)
+	}
+	g.token = token
+	if b.do(func(e *engine) { failure = e.checkNode(g) }); failure != nil {
+		return g, failure
 	}
 	if !g.Complete {
 		return g, newError(ErrUnsupported, "the node is too old for this library; upgrade the cluster to 2.0 or later")

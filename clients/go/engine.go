@@ -52,10 +52,10 @@ type engine struct {
 	wallZero time.Time // the date at which the elapsed clock read 0, according to the latest noteDate
 	timers   timers
 	report   reporter
-	dial     func(*slot)               // must lead to one call of opened or dialFailed
-	learn    func(addresses ...string) // records addresses of this cluster
-	random   func() uint64             // for owners and jitter
+	dial     func(*slot)   // must lead to one call of opened or dialFailed
+	random   func() uint64 // for owners and jitter
 	name     string
+	identity identity
 
 	// standIn is set for the engine of a test's ticket. Its time stands still, and every command succeeds at once.
 	standIn bool
@@ -83,7 +83,7 @@ type engine struct {
 	unconfirmedEnds int // releases and cancels that failed, and may have left a key held
 }
 
-func (e *engine) start(now instant, addresses []string) {
+func (e *engine) start(now instant, t target) {
 	e.now, e.wokeAt = now, now-commandTimeout
 	e.tickets, e.held = map[*Ticket]struct{}{}, map[*Ticket]struct{}{}
 	e.unconfirmed, e.waiting.byKey = map[string][]*command{}, map[string]int{}
@@ -94,7 +94,7 @@ func (e *engine) start(now instant, addresses []string) {
 	e.handoverTimer.run = e.flush
 	e.huntTimer.run = e.hunt
 	e.openWindow()
-	e.configure(addresses)
+	e.configure(t)
 }
 
 // advance sets the time and runs everything that is due.

@@ -52,8 +52,22 @@ type slot struct {
 	resolving bool // the dial is looking up a name
 }
 
-// configure applies a list of addresses. Sessions to other addresses stay open, but are not dialled again.
-func (e *engine) configure(addresses []string) {
+// configure applies an accepted configuration.
+func (e *engine) configure(t target) {
+	if e.stopped {
+		return
+	}
+	e.identity.acceptTarget(t)
+	e.setAddresses(t.addresses)
+	for _, s := range slices.Clone(e.sessions) {
+		if e.identity.contradicts(s.ClusterID) {
+			e.broke(s, newError(ErrNotConnected, "the configuration now names the cluster %s", t.clusterID))
+		}
+	}
+}
+
+// setAddresses applies a list of addresses. Sessions to other addresses stay open, but are not dialled again.
+func (e *engine) setAddresses(addresses []string) {
 	if slices.Equal(addresses, e.addresses) {
 		return
 	}
@@ -99,7 +113,7 @@ func (e *engine) redial(sl *slot) {
 }
 
 func (e *engine) redialLater(sl *slot) {
-	wanted := slices.Contains(e.addresses, sl.address) || sl.hinted && sl.address == e.leader
+	wanted := slices.Contains(e.addresses, sl.address) || sl.hinted && (sl.address == e.leader || e.isMember(sl) && e.needsMembers())
 	if !wanted && sl.session == nil {
 		e.removeSlot(sl)
 	}
@@ -116,7 +130,6 @@ func (e *engine) jittered(pause time.Duration) time.Duration {
 // dialHint connects to a leader that a session named, if that is safe.
 func (e *engine) dialHint(from *session, address string) {
 	known := false
-	var hinted []*slot
 	for _, sl := range e.slots {
 		if sl.address == address || sl.node == address && !sl.balanced && (sl.session != nil || len(e.addresses) > 1) {
 			known = true
@@ -124,20 +137,29 @@ func (e *engine) dialHint(from *session, address string) {
 				e.timers.set(&sl.retry, min(sl.retry.at, sl.dialedAt+backoffMin))
 			}
 		}
-		if sl.hinted {
-			hinted = append(hinted, sl)
-		}
 	}
-	if known || from.Node == address || !from.verified && !(isLoopback(from.slot.address) && isLoopback(address)) {
-		return
+	if !known && from.Node != address && from.mayName(address) {
+		e.addHinted(&slot{address: address})
 	}
+}
+
+// mayName reports whether it is safe to dial an address that the session's node has named.
+func (s *session) mayName(address string) bool {
+	return s.verified || isLoopback(s.slot.address) && isLoopback(address)
+}
+
+// addHinted adds a slot for an address that a node has named. Members do not count towards the limit, because their list
+// has its own.
+func (e *engine) addHinted(sl *slot) {
+	hinted := slices.DeleteFunc(slices.Clone(e.slots), func(other *slot) bool { return !other.hinted || e.isMember(other) })
 	if len(hinted) >= hintedMax {
 		e.removeSlot(hinted[0])
 		if s := hinted[0].session; s != nil {
 			e.end(s, nil)
 		}
 	}
-	e.addSlot(&slot{address: address, hinted: true})
+	sl.hinted = true
+	e.addSlot(sl)
 }
 
 // A greeting is the outcome of a handshake.
@@ -145,14 +167,24 @@ type greeting struct {
 	wire.Banner
 	leader   string // according to this node
 	verified bool   // TLS verified the node's certificate
+	token    string // the client token that the handshake uses
 
 	frozenAt  instant       // within the freeze that the first line waited through, or 0
 	roundTrip time.Duration // that of the handshake, until the session measures a shorter one
 }
 
+func (e *engine) checkNode(g greeting) *Error {
+	return e.identity.checkNode(g.ClusterID, g.token, len(e.sessions) > 0)
+}
+
 // opened turns a dial into a session. It returns nil if the connection is not wanted.
 func (e *engine) opened(sl *slot, g greeting, l link) *session {
-	if sl.hinted && !g.verified && g.Domain != e.domain {
+	// Another handshake may have settled the cluster ID since this banner arrived.
+	if foreign := e.checkNode(g); foreign != nil {
+		e.dialFailed(sl, foreign)
+		return nil
+	}
+	if sl.hinted && !g.verified && g.Domain != e.domain && !e.identity.confirms(g.ClusterID) {
 		// Behind a tunnel, a loopback port may belong to a local development cluster.
 		e.dialFailed(sl, newError(ErrProtocol, "it belongs to another cluster"))
 		return nil
@@ -164,7 +196,8 @@ func (e *engine) opened(sl *slot, g greeting, l link) *session {
 	}
 	sl.balanced = sl.balanced || sl.node != "" && sl.node != g.Node
 	sl.node = g.Node
-	e.learn(g.Node)
+	e.identity.acceptNode(g.ClusterID, g.token)
+	e.identity.learn(g.Node)
 	s := e.newSession(sl, g, l)
 	sl.session = s
 	failure := e.failures[sl.address]

@@ -40,7 +40,7 @@ func (e *engine) hear(s *session, leader string, first bool) {
 		return
 	}
 	s.leader, s.heardAt, e.named = leader, e.now, true
-	e.learn(leader)
+	e.identity.learn(leader)
 	if !first || leader != e.huntedFor { // News is worth fast redials, even if the previous leader was elected again.
 		e.huntedFor, e.hunts = leader, 0
 		e.timers.stop(&e.huntTimer)
@@ -153,12 +153,17 @@ func (e *engine) leaderSession(eligible func(*session) bool) (best *session) {
 	return best
 }
 
+// inDomain reports whether a session belongs to the broker's domain, or to any while the broker follows none.
+func (e *engine) inDomain(s *session) bool {
+	return s.Domain.Name != "" && (e.domain.Name == "" || s.Domain == e.domain)
+}
+
 // anyMember returns the next session in turn that may serve an acquire.
 func (e *engine) anyMember() *session {
 	for range e.sessions {
 		e.turn = (e.turn + 1) % len(e.sessions)
 		s := e.sessions[e.turn]
-		if s.healthy() && s.Domain.Name != "" && (e.domain.Name == "" || s.Domain == e.domain) {
+		if s.healthy() && e.inDomain(s) {
 			return s
 		}
 	}
@@ -174,6 +179,7 @@ func (e *engine) reroute() {
 	}
 	if s := e.current; s != nil {
 		e.handoverEnd = 0
+		e.keepMembers(s)
 		if s.leader == s.Node {
 			e.leaveOldLeaders()
 		}
@@ -194,8 +200,9 @@ func (e *engine) chooseCurrent() {
 	}
 }
 
-// flush offers the route to every acquire and inspection that waits for it.
+// flush offers the route to every acquire and inspection that waits for it. It also runs when the try window closes.
 func (e *engine) flush() {
+	e.dialMembers()
 	e.sendBacklog()
 	for _, a := range snapshot[*acquire](&e.unsent) {
 		e.dispatch(a)

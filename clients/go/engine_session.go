@@ -32,7 +32,8 @@ type session struct {
 	handedOn bool // the node ended the session in a planned change of leader
 	openedAt instant
 	readAt   instant
-	heardAt  instant // when the node named its leader
+	heardAt  instant  // when the node named its leader
+	members  []string // the latest list from this node
 
 	acquires    map[uint64]*acquire
 	inspections map[uint64]*inspection
@@ -113,6 +114,9 @@ func (e *engine) newSession(sl *slot, g greeting, l link) *session {
 	e.sessions = append(e.sessions, s)
 	e.report.event(noCall, nil, Event{Kind: EventSessionOpened, Detail: sl.address})
 	hello := wire.AppendReadsQueueFull(wire.AppendHello(nil, e.name))
+	if g.ClusterID != "" { // An older node would close the session.
+		hello = wire.AppendMembers(hello)
+	}
 	e.write(s, wire.AppendClockSample(hello, microseconds(e.now)))
 	return s
 }
@@ -168,6 +172,11 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 	case wire.Leader:
 		e.hear(s, r.Text, false)
 		e.reroute()
+	case wire.Members:
+		if s.ClusterID == "" {
+			return errors.New("it listed its members without a request")
+		}
+		e.heardMembers(s, r.Members)
 	case wire.Moved:
 		s.handedOn = true
 		e.resigned(s)

@@ -264,8 +264,8 @@ func TestAutomaticExtensionStopsAtItsLimit(t *testing.T) {
 func TestOnlyADeadlineEndsTheWaitForAProofWithSuccess(t *testing.T) {
 	var b Broker
 	e := &b.engine
-	e.dial, e.learn = func(*slot) {}, func(...string) {}
-	e.start(elapsed(), modelNodes[:1])
+	e.dial = func(*slot) {}
+	e.start(elapsed(), target{addresses: modelNodes[:1]})
 	banner := wire.Banner{Node: modelNodes[0], Domain: wire.Domain{Name: "1.a"}}
 	e.opened(e.slots[0], greeting{Banner: banner, leader: banner.Node, frozenAt: e.now}, &pipe{})
 	e.doubtFrozenHandshakes(e.now)
@@ -284,8 +284,8 @@ func TestOnlyADeadlineEndsTheWaitForAProofWithSuccess(t *testing.T) {
 
 func TestRedialsOfARestartedLeaderResetTheBackoff(t *testing.T) {
 	dials := 0
-	e := engine{random: func() uint64 { return 0 }, dial: func(*slot) { dials++ }, learn: func(...string) {}}
-	e.start(time.Hour, []string{"alias:1"})
+	e := engine{random: func() uint64 { return 0 }, dial: func(*slot) { dials++ }}
+	e.start(time.Hour, target{addresses: []string{"alias:1"}})
 	e.leader, e.domain = modelNodes[0], wire.Domain{Name: "1.0"}
 	sl, before := e.slots[0], dials
 	sl.backoff = backoffMax

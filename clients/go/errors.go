@@ -39,7 +39,7 @@ const (
 	ErrInvalidInput Kind = "invalid_input"
 	// ErrClosed means that the broker was closed, or is draining.
 	ErrClosed Kind = "closed"
-	// ErrProtocol means that most addresses speak another protocol or belong to an invalid domain.
+	// ErrProtocol means that most addresses speak another protocol, or belong to another cluster or an invalid domain.
 	ErrProtocol Kind = "protocol"
 	// ErrIO means an unanswered release or extension, an unusable CA file or an untrusted certificate.
 	ErrIO Kind = "io"

@@ -76,9 +76,9 @@ func newModel(t *testing.T, seed uint64) *model {
 		grants: map[string]*modelGrant{}, revoked: map[uint64]bool{}, frames: map[byte]int{},
 	}
 	m.broker.engine = engine{
-		random: m.random.Uint64, dial: func(sl *slot) { m.dials = append(m.dials, sl) }, learn: func(...string) {},
+		random: m.random.Uint64, dial: func(sl *slot) { m.dials = append(m.dials, sl) },
 	}
-	m.broker.engine.start(m.now, modelNodes)
+	m.broker.engine.start(m.now, target{addresses: modelNodes})
 	return m
 }
 

@@ -12,7 +12,7 @@ func init() {
 			return nil, err
 		}
 		file.overrides = Config{}
-		config, err := file.read()
+		config, _, err := file.read()
 		return config, err.orNil()
 	}
 	testhook.NewTicket = func(keys []string, token uint64, options any) (any, error) {
@@ -46,7 +46,7 @@ func newStandIn(keys []string, token uint64, options []Option) (*Ticket, *Error)
 			t.slots = append(t.slots, slot)
 		}
 	}
-	b.engine.start(0, nil)
+	b.engine.start(0, target{})
 	b.engine.hold(noCall, t, &r, t.Lease())
 	return t, nil
 }

@@ -22,6 +22,8 @@ const (
 	MaxNameBytes    = 64
 	MaxAddressBytes = 120
 	MaxLineBytes    = 256
+	MaxMembers      = 15
+	MaxMembersBytes = 2048 // the whole O reply
 	MaxStateBytes   = 32 << 10
 	MaxToken        = 1<<62 - 1
 )
@@ -50,6 +52,13 @@ func ValidNote(note string) bool {
 // ValidToken reports whether token can be a fencing token.
 func ValidToken(token uint64) bool {
 	return token >= 1 && token <= MaxToken
+}
+
+// ValidClusterID reports whether id can be a cluster ID.
+func ValidClusterID(id string) bool { return isHex(id, 12) }
+
+func isHex(text string, digits int) bool {
+	return len(text) == digits && strings.Trim(text, "0123456789abcdef") == ""
 }
 
 // parseMask returns the slots of a mask in rising order. The mask is lower-case hex, and its bit N is slot N.

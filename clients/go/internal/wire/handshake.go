@@ -28,6 +28,8 @@ type Banner struct {
 	Node   string // the node's own client address
 	Nonce  string
 
+	ClusterID string // empty if the node has none
+
 	Complete   bool // the node supports every frame and option that this library needs
 	Leaderless bool // the node has known no serving leader for 2 s
 }
@@ -42,17 +44,25 @@ func ParseBanner(line string) (Banner, error) {
 		return Banner{}, errors.New("the banner's nonce is too short")
 	}
 	b := Banner{Nonce: nonce}
-	has := map[string]bool{}
+	has, seen := map[string]bool{}, map[string]bool{}
 	for _, field := range strings.Split(head, "+")[1:] {
 		valid := true
-		switch name, value, _ := strings.Cut(field, "="); name {
+		name, value, _ := strings.Cut(field, "=")
+		switch name {
 		case "d":
 			b.Domain, valid = parseDomain(value)
 		case "n":
 			b.Node, valid = value, ValidAddress(value)
+		case "u":
+			b.ClusterID, valid = value, ValidClusterID(value)
 		default:
 			has[field] = true
+			continue
 		}
+		if seen[name] {
+			return Banner{}, fmt.Errorf("the banner states %q twice", name)
+		}
+		seen[name] = true
 		if !valid {
 			return Banner{}, fmt.Errorf("the banner's field %q is invalid", field)
 		}
@@ -66,7 +76,7 @@ func ParseBanner(line string) (Banner, error) {
 func parseDomain(text string) (Domain, bool) {
 	first, id, _ := strings.Cut(text, ".")
 	token, err := strconv.ParseUint(first, 10, 62)
-	return Domain{Name: text, FirstToken: token}, err == nil && len(id) == 16 && strings.Trim(id, "0123456789abcdef") == ""
+	return Domain{Name: text, FirstToken: token}, err == nil && isHex(id, 16)
 }
 
 // Response returns the line that proves knowledge of the client token.

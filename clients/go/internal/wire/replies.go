@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -32,6 +33,7 @@ const (
 	Denied        Op = 'D'
 	Leader        Op = 'L'
 	Moved         Op = 'M'
+	Members       Op = 'O'
 	Failed        Op = 'E'
 )
 
@@ -52,6 +54,7 @@ type Reply struct {
 	Limit    uint16
 	Text     string // the key, the address or the reason
 	State    *State
+	Members  []string // client addresses
 }
 
 // State is the text of an S frame.
@@ -86,6 +89,8 @@ func layout(op Op) (header, text int) {
 		return 9, MaxStateBytes
 	case Leader, Moved:
 		return 1, MaxAddressBytes
+	case Members:
+		return 1, MaxMembersBytes - 2
 	case Failed:
 		return 1, MaxLineBytes - 2
 	}
@@ -127,6 +132,10 @@ func (r *Reply) parse(integers []byte) error {
 	switch r.Op {
 	case Leader, Moved:
 		return require(ValidAddress(r.Text), "an invalid address")
+	case Members:
+		r.Text, r.Members = "", strings.Split(r.Text, " ")
+		invalid := func(address string) bool { return !ValidAddress(address) }
+		return require(len(r.Members) <= MaxMembers && !slices.ContainsFunc(r.Members, invalid), "an invalid list of members")
 	case Failed:
 		return require(r.Text != "", "no reason")
 	case Granted, Permit, Weighted:

@@ -117,6 +117,9 @@ func AppendHello(b []byte, name string) []byte {
 // AppendReadsQueueFull appends the F frame, which asks a node to answer QueueFull where it would answer Timeout early.
 func AppendReadsQueueFull(b []byte) []byte { return append(b, 'F', '\n') }
 
+// AppendMembers appends the O frame, which asks a node for the members' addresses, now and after each change.
+func AppendMembers(b []byte) []byte { return append(b, 'O', '\n') }
+
 func appendLine(b []byte, text string) []byte {
 	return append(append(b, text...), '\n')
 }

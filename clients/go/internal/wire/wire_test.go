@@ -50,6 +50,7 @@ type example struct {
 	OtherLimits bool   `json:"other_limits"`
 	BlockedBy   string `json:"blocked_by"`
 	Node        string `json:"node_address"`
+	ClusterID   string `json:"cluster_id"`
 }
 
 func (e example) token() uint64 {
@@ -236,7 +237,7 @@ func TestGoldenHandshakes(t *testing.T) {
 	}
 	for _, e := range golden(t, "golden", "banners") {
 		got, err := ParseBanner(strings.TrimSuffix(e.Line, "\n"))
-		want := Banner{Domain: Domain{e.Domain, uint64(e.FirstToken), e.Standalone}, Node: e.Node, Nonce: e.Nonce}
+		want := Banner{Domain: Domain{e.Domain, uint64(e.FirstToken), e.Standalone}, Node: e.Node, Nonce: e.Nonce, ClusterID: e.ClusterID}
 		if err != nil || got != want {
 			t.Errorf("%s: got %+v (%v), want %+v", e.Name, got, err, want)
 		}
@@ -244,6 +245,24 @@ func TestGoldenHandshakes(t *testing.T) {
 	for _, e := range golden(t, "golden", "bad_banners") {
 		if _, err := ParseBanner(strings.TrimSuffix(e.Line, "\n")); err == nil {
 			t.Errorf("%s: accepted", e.Name)
+		}
+	}
+}
+
+func TestAClusterIDHasTwelveDigitsAndStandsOnce(t *testing.T) {
+	const id = "0123456789ab"
+	for fields, want := range map[string]string{"+u=" + id: id, "+u": "", "+u=0123456789AB": "", "+u=" + id + "0": "", "+u=" + id + "+u=" + id: ""} {
+		if got, err := ParseBanner("TICKETING/1" + fields + " 0123456789abcdef"); got.ClusterID != want || (err == nil) != (want != "") {
+			t.Errorf("%s: got %+v (%v)", fields, got, err)
+		}
+	}
+}
+
+func TestAListOfMembersHasOneToFifteenAddresses(t *testing.T) {
+	longest := strings.Repeat(" "+strings.Repeat("a", MaxAddressBytes-2)+":1", MaxMembers)[1:]
+	for list, want := range map[string]int{"a:1": 1, longest: MaxMembers, longest + " a:1": 0, "": 0, "a:1 ": 0, "a:1  b:1": 0, "a": 0} {
+		if got, _, err := Decode([]byte("O" + list + "\n")); len(got.Members) != want || (err == nil) != (want > 0) {
+			t.Errorf("%.20q: got %q (%v)", list, got.Members, err)
 		}
 	}
 }
