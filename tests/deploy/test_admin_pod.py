@@ -278,8 +278,9 @@ def test_a_lost_or_damaged_directory_does_not_replace_the_credentials(namespace)
     with pytest.raises(ConfigError, match="has no valid"):
         namespace.start_pod()
     del namespace.objects["locks-cluster"]
-    with pytest.raises(ConfigError, match="locks-cluster is missing"):
+    with pytest.raises(ConfigError, match="locks-cluster is missing") as refusal:
         namespace.start_pod()
+    assert "delete pvc,secret" in str(refusal.value.hint)  # Old volumes would refuse the new cluster's ID.
     assert namespace.writes == []
 
 

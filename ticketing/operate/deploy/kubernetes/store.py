@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.common.advice import cmd
+from ticketing.common.advice import Command, cmd
 from ticketing.common.inputs.client_file import read_client_file
 from ticketing.common.inputs.files import read_bytes
 from ticketing.common.inputs.layout import CLIENT_FILE, FORMER_FOLDER
@@ -62,7 +62,9 @@ def load(release: Release, root: Path) -> bool:
     if stored is None and api.get(release.secret_path("nodes")) is not None:
         raise config_error(
             f"the Secret {release.name}-cluster is missing, and a new one would replace the nodes' credentials",
-            hint=f"restore it from a backup, or uninstall the release and delete the Secret {release.name}-nodes",
+            # The volumes must go too, because a node refuses the files of a cluster with another ID.
+            hint="restore it from a backup; to start again without the locks, credentials and history, uninstall"
+            " the release and run " + delete_leftovers(release),
         )
     _seen_file(root).write_bytes(b"")
     if (archive := _archive_in(stored)) is None:
@@ -70,6 +72,11 @@ def load(release: Release, root: Path) -> bool:
     _unpack_checked(release, archive, root)
     replace_file(_seen_file(root), archive)
     return True
+
+
+def delete_leftovers(release: Release) -> Command:
+    """Return the command that deletes the volumes and Secrets which `helm uninstall` keeps."""
+    return release.kubectl("delete", "pvc,secret")(selector=f"{OWNER_LABEL}={release.name}")
 
 
 def reload(release: Release, root: Path) -> bool:
