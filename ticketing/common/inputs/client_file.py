@@ -4,11 +4,11 @@
 `./ticketing-cluster/client.toml` and the user's configuration directory. `admin.toml` is in the same directory.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.common.advice import cmd
+from ticketing.common.advice import Prose, cmd
 from ticketing.common.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
 from ticketing.common.inputs.client_models import AdminFile, AdminNodeEntry, ClientFile, PushTable
 from ticketing.common.inputs.files import read_secret_file
@@ -92,6 +92,7 @@ def root_login(destination: str, push: PushTable) -> str:
 
 def find_access(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> Access:
     """Resolve addresses, client token and TLS, with paths relative to `here`, or raise `ConfigError`."""
+    refuse_empty_path("--config", flags.config)
     problems: list[Problem] = []
     addrs_from, addrs = _addresses(flags, environment, problems)
     token_from, token = _token(flags, environment, here, problems)
@@ -166,6 +167,7 @@ def read_client_file(path: Path) -> Access:
 def find_admin(flags: ConnectionFlags, environment: Mapping[str, str], here: Path) -> AdminSettings:
     """Read the file named by `--admin-config`, or the `admin.toml` next to `client.toml`."""
     if flags.admin_config is not None:
+        refuse_empty_path("--admin-config", flags.admin_config)
         return read_admin_file(_in_folder(Path(flags.admin_config), ADMIN_FILE))
     client = _client_file(flags, environment, here)
     if client is None:
@@ -174,15 +176,42 @@ def find_admin(flags: ConnectionFlags, environment: Mapping[str, str], here: Pat
         client = next(beside, None)
     if client is None:
         raise ConfigError([Problem(None, "", _nothing_found(environment, here))], hint=_NO_CLUSTER_HINT)
-    path = client.parent / ADMIN_FILE
+    path, named_by = client.parent / ADMIN_FILE, _named_by(flags, environment)
+    if client != path:
+        require_named_path(named_by, client)
     if not exists(path):
-        named_by = _named_by(flags, environment)
-        names_a_cluster_file = client.name in (CLIENT_FILE, ADMIN_FILE) and is_dir(client.parent)
-        if not names_a_cluster_file and not exists(client):
-            raise ConfigError([Problem(client, named_by, "no such file")], hint=_WRONG_PATH_HINT)
         problem = Problem(path, named_by, "no such file; this command needs it to reach the admin API")
         raise ConfigError([problem], hint=_ADMIN_HINT)
     return read_admin_file(path)
+
+
+def refuse_empty_path(option: str, text: object) -> None:
+    """Raise `ConfigError` for an empty path, as from an unset shell variable. It would mean the working directory."""
+    if text == "":
+        raise ConfigError([Problem(None, option, "the path is empty")], hint=_WRONG_PATH_HINT)
+
+
+def require_named_path(source: str, path: Path, hint: Prose = "") -> None:
+    """Raise `ConfigError` if the path that a flag or a variable names is missing, so that no file beside it is used.
+
+    `DIR/client.toml` stands for `DIR`, even if that has no such file, as for the users of a read-only token.
+    """
+    if not exists(path) and not (path.name == CLIENT_FILE and is_dir(path.parent)):
+        raise ConfigError([Problem(path, source, "no such file or directory")], hint=hint or _WRONG_PATH_HINT)
+
+
+def same_cluster(ours: str, theirs: str, guess: Callable[[], bool]) -> bool:
+    """Decide from two cluster IDs whether their files or nodes belong together.
+
+    `dev`, and a cluster that has not finished its upgrade, have no ID, and a `client.toml` may omit it. If either ID is
+    empty, `guess` decides from what else the two sides share.
+    """
+    return ours == theirs if ours and theirs else guess()
+
+
+def are_foreign(ours: str, theirs: str) -> bool:
+    """Return whether two cluster IDs prove that there are two clusters. A missing ID proves nothing."""
+    return not same_cluster(ours, theirs, lambda: True)
 
 
 def read_admin_file(path: Path) -> AdminSettings:

@@ -1,6 +1,6 @@
 """Reach a cluster with a node's own configuration. A node's host has no `client.toml` or `admin.toml`."""
 
-from ticketing.common.inputs.client_file import Access, AdminSettings
+from ticketing.common.inputs.client_file import Access, AdminSettings, same_cluster
 from ticketing.operate.config.load import LoadedNode
 
 
@@ -26,6 +26,10 @@ def access_from_node(loaded: LoadedNode) -> tuple[Access, AdminSettings]:
 def in_one_cluster(first: LoadedNode, second: LoadedNode) -> bool:
     """Return whether two nodes belong to one cluster. Names and addresses can be equal in different clusters."""
     ours, theirs = first.settings.node, second.settings.node
-    if ours.peer_secrets or theirs.peer_secrets:
-        return not set(ours.peer_secrets).isdisjoint(theirs.peer_secrets)
-    return (ours.places, ours.client_tokens) == (theirs.places, theirs.client_tokens)
+
+    def share_secrets() -> bool:
+        if ours.peer_secrets or theirs.peer_secrets:
+            return not set(ours.peer_secrets).isdisjoint(theirs.peer_secrets)
+        return (ours.places, ours.client_tokens) == (theirs.places, theirs.client_tokens)
+
+    return same_cluster(ours.cluster_id, theirs.cluster_id, share_secrets)

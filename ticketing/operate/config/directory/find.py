@@ -6,13 +6,12 @@ import re
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ticketing.common.advice import cmd
 from ticketing.common.inputs.cluster_above import cluster_above_hint
 from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER, NODE_FILE, STATE_FOLDER
 from ticketing.common.inputs.problems import ConfigError, config_error
 from ticketing.common.inputs.reader import read_toml
 from ticketing.common.inputs.values import parse_node_name
-from ticketing.common.paths import exists, is_dir, is_file
+from ticketing.common.paths import is_dir, is_file
 
 # The lookup of a client-only install uses this module, and lacks the node's dependencies.
 lazy from ticketing.server.shell.state_dir import LOCK, running_pid
@@ -34,14 +33,6 @@ def choose_node(here: Path, config: Path | None = None, node: str | None = None)
     is not running is selected.
     """
     if config is not None and not is_dir(config):
-        with contextlib.suppress(OSError):  # Loading the file reports any other problem.
-            if not exists(config):
-                hint = (
-                    "check the path; on a new host, run "
-                    + cmd.CONFIG_PUSH
-                    + " first, or copy the node's directory"
-                )
-                raise config_error("no such file or directory", file=config, hint=hint)
         return Chosen(_check_name(config, node))
     folders = [config] if config is not None else search_path(here)
     for folder in folders:
