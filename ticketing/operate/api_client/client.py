@@ -23,7 +23,8 @@ from ticketing import __version__
 from ticketing.common.advice import Prose, joined, prose_of
 from ticketing.common.advice.programs import KUBECTL
 from ticketing.common.inputs.addresses import is_loopback, parse_address
-from ticketing.common.inputs.client_file import AdminSettings
+from ticketing.common.inputs.client_file import AdminSettings, are_foreign
+from ticketing.common.inputs.values import cluster_id_problem
 from ticketing.common.tls_errors import has_expired
 from ticketing.operate.api_client import names, port_forward
 from ticketing.operate.api_client.errors import (
@@ -33,11 +34,13 @@ from ticketing.operate.api_client.errors import (
     CertificateExpiredError,
     NameNotResolvedError,
     NotListeningError,
+    OtherClusterError,
     tls_reason,
     with_commands,
 )
 from ticketing.operate.api_client.transport import ConnectFailedError, NotHttpError, Pool, Response
 from ticketing.operate.api_client.trust import Trust
+from ticketing.protocol.fields import CLUSTER_HEADER
 from ticketing.protocol.reports.diagnosis import ClusterState, Diagnosis, diagnose
 from ticketing.protocol.reports.models import ErrorBody, NodeStatus, parse
 from ticketing.protocol.reports.platforms import Platform, Site, UnfinishedChange, in_pod
@@ -51,6 +54,27 @@ STREAM_SILENCE_S = 10.0
 """A node writes to an event stream at least every three seconds."""
 
 OPERATOR_CHARS_MAX = 128
+_STRAGGLERS_S = 0.1
+_STALE_FILE = (401, 421)
+"""The HTTP statuses for a wrong token and for another cluster's ID. The file may have newer ones."""
+
+
+@dataclass
+class ExpectedCluster:
+    """Decides whose nodes a command uses. All of its clients share this object."""
+
+    cluster_id: str = ""
+    """The ID in the command's file, or else that of the first node that accepted its token."""
+
+    def check(self, address: str, response: Response) -> None:
+        """Raise `OtherClusterError` if another cluster's node has responded. A node without an ID passes."""
+        theirs = response.header(CLUSTER_HEADER)
+        if cluster_id_problem(theirs):
+            return
+        if are_foreign(self.cluster_id, theirs):
+            raise OtherClusterError(address, theirs, self.cluster_id)
+        if response.status < 300:
+            self.cluster_id = theirs
 
 
 @dataclass(repr=False)
@@ -63,9 +87,10 @@ class AdminFile:
     adopted: str = ""
     """The token that has replaced the command's first one."""
 
-    def read(self) -> AdminSettings:
-        """Return the file's present settings, or else its last usable ones."""
-        self.last = self.read_again(self.last) or self.last
+    def read(self, expected: ExpectedCluster) -> AdminSettings:
+        """Return the file's present settings, or else its last usable ones. A usable file's ID becomes `expected`."""
+        if now := self.read_again(self.last._replace(cluster_id=expected.cluster_id)):
+            self.last, expected.cluster_id = now, now.cluster_id or expected.cluster_id
         return self.last
 
 
@@ -82,17 +107,25 @@ class AdminAccess(NamedTuple):
     file: AdminFile | None = None
     unfinished: Callable[[], tuple[UnfinishedChange, ...]] = tuple
     """Reads the changes that the cluster directory has begun. They too are only for advice."""
+    expected: ExpectedCluster | None = None
+    """Without it, each client uses the first cluster that it meets."""
 
     @classmethod
     def of(cls, settings: AdminSettings) -> AdminAccess:
         """Return the access that `admin.toml` describes."""
-        return cls(settings.nodes, settings.token, settings.tls, settings.logins)
+        return cls(
+            settings.nodes,
+            settings.token,
+            settings.tls,
+            settings.logins,
+            expected=ExpectedCluster(settings.cluster_id),
+        )
 
     def current(self) -> AdminAccess:
         """Return this access with the nodes that its file lists now. Call it at each refresh."""
         if self.file is None:
             return self
-        now = self.file.read()
+        now = self.file.read(self.expected or ExpectedCluster())
         return self._replace(nodes=now.nodes, logins=now.logins)
 
     def failure(self, name: str, address: str, error: AdminError) -> Reply:
@@ -138,16 +171,22 @@ class AdminClient:
         """Raise `AdminError` if the CA file is unusable."""
         self.access = access
         self._file = access.file
-        headers = {
+        self._expected = access.expected or ExpectedCluster()
+        self._fixed_headers = {
             "User-Agent": f"ticketing/{__version__}",
             "Accept": "application/json",
             "Accept-Encoding": "identity",  # Without this header, a proxy may compress the response.
             "Ticketing-Operator": operator(),
         }
-        self._pool = Pool(
-            None if access.tls == "off" else Trust(access.tls).context,
-            lambda: headers | ({"Authorization": f"Bearer {self.token}"} if self.token else {}),
-        )
+        self._pool = Pool(None if access.tls == "off" else Trust(access.tls).context, self._headers)
+
+    def _headers(self) -> dict[str, str]:
+        """A node does not act on a request that names another cluster."""
+        changing = {
+            "Authorization": self.token and f"Bearer {self.token}",
+            CLUSTER_HEADER: self._expected.cluster_id,
+        }
+        return self._fixed_headers | {name: value for name, value in changing.items() if value}
 
     @property
     def token(self) -> str:
@@ -156,7 +195,7 @@ class AdminClient:
 
     def token_after(self, used: str) -> str:
         """Return the token that has replaced `used` in its file, or ""."""
-        found = self._file.read().token if self._file else ""
+        found = self._file.read(self._expected).token if self._file else ""
         return "" if found == used else found
 
     async def __aenter__(self) -> Self:
@@ -238,18 +277,16 @@ class AdminClient:
         try:
             # A command is not repeated, because the file may now belong to a new cluster at the same addresses.
             for may_repeat in (method == "GET", False):
-                used = self.token
+                used, used_id = self.token, self._expected.cluster_id
                 async with self._pool.request(
                     address, method, path, content, timeout_s, stream=stream
                 ) as response:
-                    if (
-                        response.status == 401
-                        and may_repeat
-                        and self._file
-                        and (token := self.token_after(used))
-                    ):
-                        self._file.adopted = token
-                        continue
+                    if response.status in _STALE_FILE and may_repeat and self._file:
+                        token = self.token_after(used)
+                        self._file.adopted = token or self._file.adopted
+                        if token or self._expected.cluster_id != used_id:
+                            continue
+                    self._expected.check(address, response)
                     yield response
                     return
         except TimeoutError:
@@ -317,6 +354,26 @@ def fetch_statuses(access: AdminAccess, *, timeout_s: float = TIMEOUT_S) -> list
     return call_all(access, "/v1/status", timeout_s=timeout_s)
 
 
+def first_statuses(access: AdminAccess) -> list[NodeStatus]:
+    """Return the statuses that arrive with the first one, without waiting for a dead host."""
+
+    async def fetch(client: AdminClient) -> list[NodeStatus]:
+        tasks = [asyncio.create_task(client.reply(*node, "/v1/status")) for node in access.nodes]
+        for finished in asyncio.as_completed(tasks):
+            if (await finished).status is not None:
+                await asyncio.wait(tasks, timeout=_STRAGGLERS_S)
+                break
+        for task in tasks:
+            task.cancel()
+        replies = await asyncio.gather(*tasks, return_exceptions=True)
+        return statuses_of(reply for reply in replies if isinstance(reply, Reply))
+
+    try:
+        return run_blocking(access, fetch)
+    except AdminError:  # The CA file is unusable, which the command's own request reports.
+        return []
+
+
 def statuses_of(replies: Iterable[Reply]) -> list[NodeStatus]:
     """Return the statuses of the nodes that responded."""
     return [reply.status for reply in replies if reply.status is not None]
@@ -368,6 +425,9 @@ def require_any(replies: list[Reply]) -> list[Reply]:
     reasons = reasons_of(replies)
     if any_expired(replies):
         raise AdminError("tls", "a certificate has expired: " + reasons, EXPIRED_HINT)
+    for reply in replies:
+        if isinstance(reply.error, OtherClusterError):
+            raise AdminError(reply.error.code, "another cluster responds: " + reasons, reply.error.hint)
     for reply in replies:
         if reply.error is not None and reply.error.refused:
             hint = reply.error.hint or "check that the token and the CA in admin.toml belong to this cluster"

@@ -53,8 +53,21 @@ class AdminError(Exception):
 
     @property
     def refused(self) -> bool:
-        """Whether authentication failed in either direction, or the token does not allow the request."""
-        return self.code in ("unauthorized", "denied", "tls")
+        """Whether authentication failed, the token does not allow the request, or the node is another cluster's."""
+        return self.code in ("unauthorized", "denied", "tls", "other_cluster")
+
+
+class OtherClusterError(AdminError):
+    """A node has another cluster ID than the command expects. The code is `other_cluster`."""
+
+    def __init__(self, address: str, theirs: str, ours: str) -> None:
+        super().__init__(
+            "other_cluster",
+            f"the node belongs to cluster {theirs}, but this command uses cluster {ours}",
+            "correct the node's address in admin.toml, or pass the other cluster's directory with --config;"
+            " two clusters on one host need different ports",
+            address=address,
+        )
 
 
 class NameNotResolvedError(AdminError):

@@ -39,7 +39,7 @@ SCAN_S = 30.0
 """A busy node can take this long to search a million locks, or its history."""
 
 _RETRY_LATER = {"not_leader", "no_leader", "indeterminate"}
-_TRY_NEXT_NODE = {*_RETRY_LATER, "unreachable", "not_an_admin_plane", "unauthorized", "tls"}
+_TRY_NEXT_NODE = {*_RETRY_LATER, "unreachable", "not_an_admin_plane", "unauthorized", "tls", "other_cluster"}
 
 
 class LeaderClient:

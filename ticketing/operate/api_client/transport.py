@@ -43,6 +43,8 @@ class Connection:
         self._start = b""
         """The first bytes of the response. h11 would wait for a whole header, which a client port never sends."""
         self._idle_until_s = 0.0
+        self.headers: Mapping[bytes, bytes] = {}
+        """Those of the latest response, with lower-case names."""
 
     async def send(self, request: h11.Request, content: bytes) -> int:
         """Send a request, and return the status of its response."""
@@ -51,6 +53,7 @@ class Connection:
         self._writer.write(b"".join(self._http.send(event) or b"" for event in events))
         while not isinstance(event := await self._next_event(), h11.Response):
             pass
+        self.headers = dict(event.headers)
         return event.status_code
 
     async def read(self) -> bytes:
@@ -104,6 +107,10 @@ class Response:
     def __init__(self, status: int, connection: Connection, timeout_s: float, deadline: float | None) -> None:
         self.status = status
         self._connection, self._timeout_s, self._deadline = connection, timeout_s, deadline
+
+    def header(self, name: str) -> str:
+        """Return the value of a header, or an empty string."""
+        return self._connection.headers.get(name.lower().encode(), b"").decode("latin-1")
 
     async def read(self) -> bytes:
         """Return the next part of the body, or nothing at its end."""
