@@ -6,6 +6,7 @@ import io
 import pytest
 
 from tests.support.cli_in_process import run
+from tests.support.terminal import on_terminal
 from ticketing import TicketBroker
 
 
@@ -29,6 +30,23 @@ async def test_name_is_shown_and_changes_without_a_restart(make_cluster, monkeyp
             "resize --nodes 5",
         ):
             assert "Cluster: prod-eu\n" in await command(line, 2)
+
+    for line in (
+        "locks show seat",
+        "locks list",
+        "locks history",
+        "clients",
+        "events",
+        "clock",
+        "token list",
+    ):
+        shown = await asyncio.to_thread(on_terminal, *line.split(), "--config", str(cluster.folder))
+        assert shown.lines[0] == f"Cluster: prod-eu ({cluster.folder})", line
+        assert "prod-eu" not in await command(line, None)
+    for line in ("status", "node list", "top --once"):
+        shown = await asyncio.to_thread(on_terminal, *line.split(), "--config", str(cluster.folder))
+        assert "prod-eu" in shown.lines[0]
+        assert "Cluster:" not in shown.raw
 
     leader.config.write_text(leader.config.read_text().replace("prod-eu", "live"))
     await leader.admin_request("POST", "/v1/reload", {})
