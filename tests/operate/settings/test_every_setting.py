@@ -1,6 +1,6 @@
 """After any accepted `config set` and the steps that it advises, the cluster grants locks and keeps those it holds.
 
-Locks may go only if the command said so. A restart that meets harm stops, and prints a way back that works.
+Locks may go only if the command asked first. A restart that meets harm stops, and prints a way back that works.
 
 The cases come from the schema. A setting that no release has gets every trial, and the released ones get a sample.
 `make test-exhaustive` runs the other trials.
@@ -105,11 +105,13 @@ def test_a_change_keeps_the_locks_and_can_be_undone(site, key, choice, state):
     before, value = load_node(file), value_of(choice, key, file)
     if state == "stopped":
         site.stop_all()
-    code, said = site.told("config", "set", key, str(value), "--yes")
+    code, said = site.told("config", "set", key, str(value))
+    if asked := "add --yes" in said:
+        code, said = site.told("config", "set", key, str(value), "--yes")
     if code:
         assert (code, load_node(file).model) == (2, before.model)
         return
-    may_lose = "all locks" in said
+    may_lose = asked and "all locks" in said
     if state == "stopped":
         election_s = load_node(file).model.raft.election_timeout_max_ms // 1000
         site.start_all(election_s)
@@ -128,10 +130,9 @@ def test_a_change_keeps_the_locks_and_can_be_undone(site, key, choice, state):
 
     way_back = str(restoring(key, old := settings_of(before.model)[key]))
     code, said = site.follow(way_back)
-    if (
-        key.startswith("history.max_") and value > old
-    ):  # A lower limit deletes history, so the command asks first.
-        assert (code, "add --yes" in said) == (2, True)
+    if "add --yes" in said:  # The way back can discard locks or history too.
+        assert code == 2
+        assert key in ("cluster.delta_ms", "cluster.recover_with") or value > old
         code, said = site.follow(way_back.removesuffix("`") + " --yes`")
     assert code == 0
     apply(site, said)
