@@ -122,6 +122,8 @@ def test_lost_cluster_directory_is_rebuilt_from_the_hosts(make_hosts):
     hosts = make_hosts("ssh")
     hosts.run("token rotate --yes")
     before = {name: (hosts.root / name).read_bytes() for name in ("client.toml", "admin.toml", "ca/ca.pem")}
+    # Applications get the ID only on request.
+    before["client.toml"] = before["client.toml"].partition(b"\n# Tells this cluster")[0]
     shutil.rmtree(hosts.root)
     for name, directory in hosts.directories.items():
         hosts.refuses("config rebuild --ssh-user root", 2)
