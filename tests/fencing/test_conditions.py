@@ -70,7 +70,7 @@ def test_mysql_raises_only_a_writers_lower_mark_and_refuses_only_an_old_snapshot
         sent.append(statement.split()[0])
         if statement.endswith(("FOR UPDATE", "SHARE MODE")):
             return [5 if "UPDATE" in sent else mark]
-        return [unread.pop(0)] if sent[-1] == "SELECT" else None
+        return [unread.pop(0), None] if sent[-1] == "SELECT" else None
 
     sent, unread = [], list(snapshots)
     with raises(error):

@@ -138,7 +138,7 @@ def test_a_stale_token_is_refused_in_any_sql_mode(url, mode):
         for token in (5, 7, 6, 2**40):  # The last one does not fit into the column.
             with suppress(StaleTokenError), fenced_transaction(FakeTicket(token=token), db):
                 execute(f"INSERT INTO sold VALUES ({token})")
-    assert (till.sold(), till.outside("SELECT token FROM ticketing_marks")) == ([5, 7], [7])
+    assert (till.sold(), till.outside("SELECT token FROM ticketing_marks ORDER BY `key`")) == ([5, 7], [7, 2])
 
 
 @pytest.mark.parametrize("column", ["BIGINT UNSIGNED", "DECIMAL(19)", "DECIMAL(20)", "VARCHAR(32)"])

@@ -29,7 +29,9 @@ def test_vectors(database, schema, request):
                 rows = connection.exec_driver_sql("SELECT * FROM ticketing_marks WHERE token > 0").all()
                 connection.exec_driver_sql("DELETE FROM ticketing_marks")
             marks = {key.decode() if isinstance(key, bytes) else key: str(token) for key, token in rows}
-            assert marks == case["marks"], case["name"]
+            counters = {f"{key} +" for key in case["marks"]} if database == "mysql" else set()
+            assert counters <= marks.keys(), case["name"]
+            assert {key: marks[key] for key in marks.keys() - counters} == case["marks"], case["name"]
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])

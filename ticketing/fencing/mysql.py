@@ -2,12 +2,18 @@
 
 Under REPEATABLE READ, a transaction's first plain SELECT opens a snapshot, and all later ones read it. If the mark
 in the snapshot differs from the locked row, the snapshot is older than some holder's commit.
+
+A ticket's second transaction leaves the mark as it is, so a writer also adds 1 to the mark's counter, which is a second
+row. Invariant: if a ticket can have several transactions, each of them counts, also the first. A snapshot that shows
+such a ticket's mark therefore shows its counter. So nobody has to lock a missing counter, which would lock the gap
+around it and block other keys. docs/reference/fencing-sql.md describes the format, which all libraries share.
 """
 
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Any
+from dataclasses import replace
+from typing import Any, NamedTuple
 
 from ticketing.fencing.marks import MYSQL_KEY_BYTES, Execute, Marks, StaleSnapshotError, require_transaction
 
@@ -29,6 +35,13 @@ _INSERT_AS_WRITER = (
 )
 _INSERT_AS_READER = "INSERT IGNORE INTO {} (`key`, token) VALUES (UNHEX(:key), 0)"
 _READ = "SELECT token FROM {} WHERE `key` = UNHEX(:key)"
+_PROBE = (
+    "SELECT (SELECT token FROM {0} WHERE `key` = UNHEX(:key)),"
+    " (SELECT token FROM {0} WHERE `key` = UNHEX(:counter))"
+)
+_COUNT = "INSERT INTO {table} (`key`, token) VALUES {rows} ON DUPLICATE KEY UPDATE token = token + 1"
+_COUNTER_SUFFIX = " +"
+"""No lock key contains a space, and a slot's mark ends with a digit."""
 _RAISE = "UPDATE {} SET token = :token WHERE `key` = UNHEX(:key)"
 _TURN = "SHA2(CONCAT_WS(' ', DATABASE(), '{}', :key), 256)"
 
@@ -137,16 +150,18 @@ def fence(execute: Execute, marks: Marks) -> None:
     # Outside a transaction, the server forgets a savepoint immediately. Not every driver exposes the status flags.
     require_transaction(not _failure(execute, "ROLLBACK TO SAVEPOINT ticketing_probe", _NO_SUCH_SAVEPOINT))
     # A reader that sees its own insert must not queue behind those that wait for that row.
-    current = {row: row.lock(in_turn=marks.shared and seen[row] is None) for row in rows}
+    current = {row: row.lock(in_turn=marks.shared and seen[row].mark is None) for row in rows}
     for row, mark in current.items():
+        counter = None if seen[row].counter is None else row.lock_counter()
         # A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
-        if mark != (seen[row] or 0) and mark != (row.in_snapshot() or 0):
+        if not (seen[row].shows(mark, counter) or row.in_snapshot().shows(mark, counter)):
             raise _stale_snapshot(row.key, mark)
         row.raise_from(mark)
+    _count(execute, marks, rows)
 
 
 def fence_fresh(execute: Execute, marks: Marks) -> None:
-    """Like `fence`, in a transaction that has no snapshot yet. It opens none, and a writer needs one statement."""
+    """Like `fence`, in a transaction that has no snapshot yet. It opens none, and a new token needs one statement."""
     rows = [_Row(execute, marks, key) for key in marks.keys]
     if not marks.shared:
         keys = {f"key{index}": row.hex for index, row in enumerate(rows)}
@@ -154,30 +169,66 @@ def fence_fresh(execute: Execute, marks: Marks) -> None:
         advance = _ADVANCE_OR_FAIL.format(table=marks.table, rows=values)
         with _refusing_changed(marks, rows):
             if not _failure(execute, advance, _OUT_OF_RANGE, token=marks.token, **keys):
+                _count(execute, marks, rows)
                 return
     # A writer finds its stale key here. It may have none, because SIMULTANEOUS_ASSIGNMENT mode compares the old mark.
     for row in rows:
         row.raise_from(row.lock(in_turn=marks.shared))
+    _count(execute, marks, rows)
+
+
+def count(execute: Execute, marks: Marks) -> None:
+    """Count a fenced transaction that turns out not to be the only one of its ticket."""
+    if marks.first_use:  # Any other has counted already.
+        _count(execute, replace(marks, first_use=False), [_Row(execute, marks, key) for key in marks.keys])
+
+
+def _count(execute: Execute, marks: Marks, rows: Sequence[_Row]) -> None:
+    """Add 1 to the counter of each mark, which the transaction must have locked."""
+    if marks.shared or marks.first_use or not rows:
+        return
+    counters = {f"counter{index}": row.counter for index, row in enumerate(rows)}
+    values = ", ".join(f"(UNHEX(:{name}), 1)" for name in counters)
+    with _refusing_changed(marks, rows):
+        execute(_COUNT.format(table=marks.table, rows=values), dict(counters))
+
+
+class _Snapshot(NamedTuple):
+    """What a plain SELECT shows of a mark and its counter. None stands for a missing row."""
+
+    mark: int | None
+    counter: int | None
+
+    def shows(self, mark: int, counter: int | None) -> bool:
+        """Whether these are the locked values. A `counter` of None was not locked."""
+        return (self.mark or 0) == mark and counter in (None, self.counter or 0)
 
 
 class _Row:
-    """The statements on one key's mark."""
+    """The statements on one key's mark and its counter."""
 
     def __init__(self, execute: Execute, marks: Marks, key: str) -> None:
         if len(key.encode()) > MYSQL_KEY_BYTES:
             raise ValueError(f"the key is longer than {MYSQL_KEY_BYTES} bytes; pass ticket.key")
         self._execute, self._marks, self.key = execute, marks, key
         self.hex = key.encode().hex()  # The stored bytes must not depend on the connection's character set.
+        # Only `advance_mark` can get a key that leaves no room for the suffix. Sharing a counter is safe.
+        stem = key.encode()[: MYSQL_KEY_BYTES - len(_COUNTER_SUFFIX)].decode(errors="ignore")
+        self.counter = (stem + _COUNTER_SUFFIX).encode().hex()
         self.locking_read = _READ + (" LOCK IN SHARE MODE" if marks.shared else " FOR UPDATE")
 
-    def run(self, template: str) -> Any:
-        return self._execute(
-            template.format(self._marks.table), {"key": self.hex, "token": self._marks.token}
-        )
+    def run(self, template: str, **others: object) -> Any:
+        parameters = {"key": self.hex, "token": self._marks.token} | others
+        return self._execute(template.format(self._marks.table), parameters)
 
-    def in_snapshot(self) -> int | None:
-        found = self.run(_READ)
-        return None if found is None else int(found[0])
+    def in_snapshot(self) -> _Snapshot:
+        found = self.run(_PROBE, counter=self.counter)
+        return _Snapshot(*(None if value is None else int(value) for value in found))
+
+    def lock_counter(self) -> int:
+        """Return the newest value of the counter, or 0 if it has been pruned."""
+        with _refusing_changed(self._marks, [self]):
+            return int((self.run(self.locking_read, key=self.counter) or [0])[0])
 
     def lock(self, *, in_turn: bool) -> int:
         """Lock and check the mark, and return it."""

@@ -53,7 +53,8 @@ class Database:
 
     def marks(self):
         rows = self.run("SELECT * FROM ticketing_marks WHERE token > 0")
-        return {key.decode() if isinstance(key, bytes) else key: token for key, token in rows}
+        stored = {key.decode() if isinstance(key, bytes) else key: token for key, token in rows}
+        return {key: token for key, token in stored.items() if not key.endswith(" +")}  # MySQL's counters
 
 
 class PostgreSQL(Database):
