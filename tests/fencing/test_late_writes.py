@@ -8,10 +8,10 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 import pytest
 from psycopg2 import sql
 from psycopg2.extras import execute_values
-from sqlalchemy import text
+from sqlalchemy import event, text
 
 from tests.fencing.shops import STOCK, BusinessError
-from tests.fencing.tills import POOLS, TILLS, done, enter, on
+from tests.fencing.tills import POOLS, TILLS, Sale, done, enter, on
 from tests.support.waiting import until_sync
 from ticketing import FakeTicket
 from ticketing.fencing import (
@@ -144,3 +144,55 @@ def test_psycopg2s_helpers_accept_a_cursor_and_its_rows_outlast_the_block(till):
         assert cursor.fetchall() == [{"seat": 1}]
 
     till.run(scenario)
+
+
+@on(("sqlite", "session"), ("sqlite", "async-session"))
+@pytest.mark.parametrize("hook", ["before_flush", "before_commit", "after_commit", "after_rollback"])
+def test_a_hook_of_the_blocks_own_end_may_use_the_handle(till, hook):
+    def write_outbox(*_):
+        calls.append(db.in_transaction())
+        if hook.startswith("before"):
+            db.add(Sale(seat=2))
+
+    async def scenario():
+        nonlocal db
+        session = till.connection()
+        block = fenced_transaction_async if till.driver.startswith("async") else fenced_transaction
+        blocking = getattr(session, "sync_session", session)
+        blocking.bind = blocking.get_bind(clause=STOCK)
+        event.listen(blocking, hook, write_outbox, once=True)
+        with suppress(BusinessError):
+            async with AsyncExitStack() as stack:
+                db, _ = await enter(stack, block(FakeTicket(), connect=lambda: nullcontext(session)))
+                db.add(Sale(seat=1))
+                if hook == "after_rollback":
+                    raise BusinessError
+        with pytest.raises(NoTransactionError, match="has ended"):
+            db.add(Sale(seat=9))
+
+    db, calls = None, []
+    till.run(scenario)
+    assert (len(calls), till.sold()) == (1, {"after_commit": [1], "after_rollback": []}.get(hook, [1, 2]))
+
+
+@on(("sqlite", "async-session"))
+def test_another_task_cannot_use_the_handle_while_a_hook_can(till):
+    async def late(db):
+        await committing.wait()
+        db.add(Sale(seat=9))
+
+    def hook(session):
+        committing.set()
+        session.execute(text("SELECT 1"))  # The other task runs during this query.
+
+    async def scenario():
+        session = till.connection()
+        event.listen(session.sync_session, "before_commit", hook)
+        async with fenced_transaction_async(FakeTicket(), connect=lambda: nullcontext(session)) as (db, _):
+            task = asyncio.create_task(late(db))
+        with pytest.raises(NoTransactionError):
+            await task
+
+    committing = asyncio.Event()
+    till.run(scenario)
+    assert till.sold() == []

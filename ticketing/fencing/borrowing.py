@@ -1,7 +1,8 @@
 """The connection that a block takes from `connect` after the grant, lends to its body, and gives back.
 
 Invariant: each call through the handle either ends before the block commits or rolls back, or never starts. Otherwise
-a task that outlives the body could write without a mark, or into the transaction of the pool's next borrower.
+a task that outlives the body could write without a mark, or into the transaction of the pool's next borrower. The one
+exception is a hook that the commit or rollback itself runs, such as SQLAlchemy's `before_commit`.
 
 The pool gets the connection after the release has started, so its context manager neither suppresses the block's error
 nor adds one. It runs in the caller's task, where its context variables and cancel scopes belong.
@@ -11,12 +12,13 @@ import asyncio
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack
 from functools import cache, partial, partialmethod
 from inspect import iscoroutine
 from typing import Any
 
+from ticketing.client.system.futures import running_loop
 from ticketing.fencing.adapters.drivers import is_a
 from ticketing.fencing.adapters.failures import log_unless_signal
 from ticketing.fencing.marks import NoTransactionError
@@ -39,6 +41,8 @@ class Loan:
         self._stack: AsyncExitStack | None = None
         self._running: dict[object, object] = {}
         """The thread or task of each call that has begun."""
+        self._finisher: object = None
+        """The thread or task that is running a step of the block, and with it the application's hooks."""
 
     async def take(self, connect: Callable[[], Any]) -> Any:
         """Open the connection."""
@@ -50,6 +54,7 @@ class Loan:
 
     async def give_back(self, *, failed: bool) -> None:
         """Close the connection, or return it to its pool. If the block has `failed`, pass on the current exception."""
+        self._finisher = None  # A signal can have interrupted `admitting_hooks`.
         try:
             if self._stack is not None:
                 await self._stack.__aexit__(*(sys.exc_info() if failed else (None, None, None)))
@@ -60,9 +65,21 @@ class Loan:
         """Return the handle. SQLAlchemy's `Connection` needs none, because it is closed at the block's end."""
         return connection if is_a(connection, "sqlalchemy", "Connection") else _Handle(connection, self)
 
+    async def admitting_hooks(self, step: Callable[[], Awaitable[None]]) -> None:
+        """Run a step of the block. Its hooks may use the handle, although the body has ended."""
+        try:
+            self._finisher = self._caller()
+            await step()
+        finally:
+            self._finisher = None
+
+    def _caller(self) -> object:
+        task = asyncio.current_task() if self._asynchronous and running_loop() else None
+        return task or threading.get_ident()
+
     async def settle(self) -> None:
         """Wait for the calls that other threads or tasks have begun."""
-        caller = asyncio.current_task() if self._asynchronous else threading.get_ident()
+        caller = self._caller()
         while set(self._running.copy().values()) - {caller}:
             if self._asynchronous:
                 await asyncio.sleep(_POLL_S)
@@ -71,7 +88,7 @@ class Loan:
 
     def _begin(self, call: object, caller: object) -> None:
         self._running[call] = caller
-        if self.ended:
+        if self.ended and self._finisher != self._caller():
             raise NoTransactionError(
                 "cannot use the connection of a fenced transaction that has ended, because nothing would fence the"
                 " statement; finish all work inside the block, with a loop or a TaskGroup instead of asyncio.gather"
