@@ -401,7 +401,7 @@ def test_django_callbacks_rollback_marks_and_test_cases(till, broker, caplog):
                 transaction.set_rollback(True)
         assert till.connection.get_autocommit()
         till.connection.settings_dict["ATOMIC_REQUESTS"] = True
-        with transaction.atomic(), pytest.raises(ValueError, match="non_atomic_requests"):
+        with transaction.atomic(), pytest.raises(ValueError, match="advance_marks"):
             async with till.fenced(broker.lock("seat")):
                 pass
         test_case = transaction.atomic()

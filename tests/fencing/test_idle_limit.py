@@ -6,11 +6,20 @@ from contextlib import closing, nullcontext, suppress
 
 import psycopg
 import pytest
+from sqlalchemy import text
+from sqlalchemy.orm import Session
 
+from tests.fencing.shops import new_engine
 from tests.fencing.tills import TILLS, on
 from tests.support.waiting import until_sync
 from ticketing import FakeTicket
-from ticketing.fencing import advance_marks, create_marks, fenced_transaction, fenced_transaction_async
+from ticketing.fencing import (
+    advance_marks,
+    create_marks,
+    fenced_transaction,
+    fenced_transaction_async,
+    postgresql,
+)
 
 
 @pytest.mark.parametrize(
@@ -26,6 +35,29 @@ def test_advance_marks_limits_its_own_transaction_to_the_lease(postgresql_url, s
         assert db.execute(show).fetchone() == (limit,)
         db.commit()
         assert db.execute(show).fetchone() == (server,)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("database", "show"),
+    [
+        ("postgresql", "SHOW idle_in_transaction_session_timeout"),
+        ("mysql", "SELECT @@idle_transaction_timeout"),
+    ],
+)
+def test_advance_marks_leaves_no_limit_in_the_transaction_of_a_test(database, show, request):
+    """test_django_project.py has Django's `TestCase`."""
+    engine = new_engine(request.getfixturevalue(f"{database}_url"))
+    with engine.begin() as db:
+        create_marks(db)
+    with engine.connect() as outer:
+        with outer.begin(), Session(outer, join_transaction_mode="create_savepoint") as session:
+            advance_marks(session, FakeTicket(), idle_timeout=50)
+            session.commit()
+            assert str(outer.scalar(text(show))) == "0"
+        with Session(outer, join_transaction_mode="create_savepoint") as session:  # It joins no transaction.
+            advance_marks(session, FakeTicket(), idle_timeout=50)
+            assert str(session.scalar(text(show))).startswith("50")
 
 
 @on(*(each for each in TILLS if each[0] != "sqlite" and "pipeline" not in each[1]))
@@ -52,6 +84,24 @@ def test_the_limits_error_is_the_drivers_and_names_the_option(till, writes):
     (error,) = errors
     assert not type(error).__module__.startswith(("ticketing", "builtins")), repr(error)
     assert ["longer idle_timeout" in note for note in error.__notes__] == [True], repr(error)
+    assert till.sold() == []
+
+
+@on(*(("postgresql", driver) for driver in ("psycopg", "psycopg2", "asyncpg")))
+def test_the_servers_transaction_timeout_is_the_drivers_error(till, monkeypatch):
+    """Only PostgreSQL 17 has that setting, so the server raises its code in place of the block's last check."""
+
+    async def time_out(script):
+        await script("DO $$ BEGIN RAISE SQLSTATE '25P04'; END $$")
+
+    async def scenario():
+        with pytest.raises(Exception, match="25P04") as raised:
+            async with till.fenced(FakeTicket()):
+                await till.sell(1)
+        assert postgresql.sqlstate(raised.value) == "25P04"
+
+    monkeypatch.setattr(postgresql, "close_guard", time_out)
+    till.run(scenario)
     assert till.sold() == []
 
 

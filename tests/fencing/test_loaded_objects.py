@@ -38,8 +38,12 @@ from sqlalchemy.orm.exc import ObjectDeletedError, StaleDataError
 from tests.fencing.shops import new_engine
 from ticketing import FakeTicket
 from ticketing.fencing import (
+    StaleSnapshotError,
     StaleTokenError,
     advance_mark,
+    advance_marks,
+    advance_marks_async,
+    check_mark,
     create_marks,
     fenced_transaction,
     fenced_transaction_async,
@@ -134,7 +138,7 @@ def test_a_session_with_old_values_is_refused_before_the_lock_and_each_choice_wo
         seat = db.get(Seat, 1)
     last_holder(db, "UPDATE seat SET buyer_id = 1")
     ticket = FakeTicket()
-    with pytest.raises(ValueError, match=r"of Seat .*connect=.*reread=True.*reread=False"):
+    with pytest.raises(ValueError, match=r"of Seat .*outdated; pass reread=True.*reread=False"):
         fenced_transaction(ticket, db).__enter__()
     assert not ticket.released
     with block(db, reread=False):
@@ -397,3 +401,83 @@ def test_ctrl_c_during_a_refresh_stops_the_block(db):
     last_holder(db, "UPDATE seat SET buyer_id = 1")
     with pytest.raises(KeyboardInterrupt), block(db):
         pytest.fail(f"the body ran for {seat}")
+
+
+@only("mysql")
+def test_a_snapshot_between_the_reread_and_the_sale_is_refused_to_the_next_holder(db, broker):
+    @event.listens_for(db.bind, "after_cursor_execute")
+    def read_early(_connection, _cursor, statement, *_):
+        if statement == "COMMIT AND CHAIN":
+            later.scalar(select(Price.cents))
+
+    seat = db.get(Seat, 1)
+    db.commit()
+    with db.bind.connect() as later:
+        with fenced_transaction(broker.lock("seat"), db, reread=True):
+            seat.buyer_id = 1
+        with broker.lock("seat") as ticket, pytest.raises(StaleSnapshotError):
+            advance_marks(later, ticket)
+
+
+def test_advance_marks_gives_the_blocks_choice(db):
+    if db.bind.name == "mysql":
+        db.bind = db.bind.execution_options(isolation_level="READ COMMITTED")
+    seat = db.get(Seat, 1)
+    last_holder(db, "UPDATE seat SET buyer_id = 1")
+    for fence in advance_mark, check_mark:
+        with pytest.raises(ValueError, match=r"of Seat .*pass reread=True"):
+            fence(db, "key", 1)
+    with pytest.raises(ValueError, match=r"of Seat .*pass reread=True"):
+        advance_marks(db, FakeTicket())
+    with pytest.raises(ValueError, match="invalid reread"):
+        advance_marks(db, FakeTicket(), reread="no")
+    advance_marks(db, FakeTicket(), reread=False)
+    assert seat.buyer_id is None
+    advance_marks(db, FakeTicket(), reread=True)
+    assert seat.buyer_id == 1
+    db.rollback()
+    assert db.scalar(text("SELECT count(*) FROM ticketing_marks")) == 0
+
+
+@only("mysql")
+def test_advance_marks_refuses_a_reread_that_would_need_a_commit(db):
+    advance_marks(db, FakeTicket(), reread=True)  # Without objects, there is nothing to read.
+    price = db.get(Price, 1)
+    price.cents = 0
+    db.flush()
+    with pytest.raises(ValueError, match="use READ COMMITTED"):
+        advance_marks(db, FakeTicket(), reread=True)
+    db.rollback()
+    assert price.cents == 10
+
+
+@only("sqlite")
+@pytest.mark.parametrize("merges", [False, True])
+def test_the_callers_commit_refuses_a_write_to_a_row_that_the_reread_found_deleted(db, merges):
+    seat = db.get(Seat, 1)
+    last_holder(db, "DELETE FROM seat WHERE id = 1")
+    advance_marks(db, FakeTicket(), reread=True)
+    if merges:
+        db.merge(seat)
+    else:
+        seat.buyer_id = 1
+    with pytest.raises(StaleDataError):
+        db.commit()
+    db.rollback()
+    db.add(Seat(id=3))
+    db.commit()  # The checks have ended with their transaction.
+    assert db.scalars(select(Seat.id).order_by(Seat.id)).all() == [2, 3]
+
+
+@only("sqlite")
+async def test_advance_marks_rereads_an_asyncio_session(db):
+    engine = new_engine(db.bind.url, "sqlite+aiosqlite", create=create_async_engine)
+    async with AsyncSession(engine, expire_on_commit=False) as session:
+        seat = await session.get(Seat, 1)
+        await session.commit()
+        last_holder(db, "UPDATE seat SET buyer_id = 1")
+        with pytest.raises(ValueError, match="pass reread=True"):
+            await advance_marks_async(session, FakeTicket())
+        await advance_marks_async(session, FakeTicket(), reread=True)
+        assert seat.buyer_id == 1
+        await session.commit()

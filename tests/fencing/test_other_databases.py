@@ -13,7 +13,13 @@ from sqlalchemy.orm import Session
 from tests.fencing.shops import STOCK, new_engine
 from tests.fencing.tills import Sale, Till, on
 from ticketing import FakeTicket
-from ticketing.fencing import NoTransactionError, fenced_transaction, fenced_transaction_async
+from ticketing.fencing import (
+    NoTransactionError,
+    advance_marks,
+    fenced_transaction,
+    fenced_transaction_async,
+    is_fenced,
+)
 
 WRITE = "INSERT INTO sold VALUES (2)"
 
@@ -32,7 +38,9 @@ def test_djangos_other_alias_fails_the_block_unless_it_is_named(till, audit, mon
         early = (other := db.connections["audit"]).cursor()
         try:
             for cursor in other.cursor, lambda: early:
-                with pytest.raises(NoTransactionError, match=r"'audit'.*using='default'.*other_databases"):
+                with pytest.raises(
+                    NoTransactionError, match=r"'audit'.*using='default'.*is_fenced.*other_databases"
+                ):
                     async with till.fenced(FakeTicket()):
                         await till.sell(1)
                         with suppress(NoTransactionError):
@@ -95,3 +103,39 @@ async def test_an_asyncio_session_takes_an_asyncio_engine(till, audit):
         async with fenced_transaction_async(FakeTicket(), session, other_databases=[other]):
             session.add(Sale(seat=2))
     assert audit.sold() == [2]
+
+
+@on(("sqlite", "django"))
+def test_an_alias_whose_backend_does_not_load_stops_no_sale(till, monkeypatch):
+    async def scenario():
+        settings = till.connection.settings_dict | {"ENGINE": "a_backend_that_is_not_installed"}
+        monkeypatch.setitem(db.connections.settings, "reports", settings)
+        async with till.fenced(FakeTicket()):
+            await till.sell(1)
+
+    till.run(scenario)
+    assert till.sold() == [1]
+
+
+@on(("sqlite", "django"))
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_router_can_tell_a_fenced_transaction_from_any_other(till, fails):
+    async def scenario():
+        seen = [is_fenced(connection := till.connection)]
+        with suppress(ZeroDivisionError):
+            async with till.fenced(FakeTicket()):
+                seen.append(is_fenced(db.connections["default"]))
+                _ = 1 / (not fails)
+        with suppress(ZeroDivisionError), db.transaction.atomic():
+            seen.append(is_fenced(connection))
+            with db.transaction.atomic():
+                advance_marks(connection, FakeTicket())
+            seen.append(is_fenced(connection))
+            _ = 1 / (not fails)
+        with db.transaction.atomic():
+            seen.append(is_fenced(connection))
+        assert seen == [False, True, False, True, False]
+
+    till.run(scenario)
+    with pytest.raises(TypeError, match=r"django\.db\.connection"):
+        is_fenced("default")

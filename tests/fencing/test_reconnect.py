@@ -3,18 +3,21 @@
 # ruff: noqa: PT012 - the block under test has several statements
 
 import multiprocessing
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pymysql
 import pytest
 
 from tests.fencing.contract.python_drivers import FURTHER, MYSQLCLIENT, OPENERS
+from tests.fencing.shops import new_engine
 from tests.fencing.tills import Till, done, open_engine
 from tests.support.needs import need_mysqlclient
 from tests.support.sampling import sample
 from ticketing import FakeTicket
-from ticketing.fencing import NoTransactionError
+from ticketing.fencing import NoTransactionError, fenced_transaction
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*reconnect:DeprecationWarning")]
 
@@ -83,6 +86,19 @@ def test_a_ping(url, name):
 
 def test_pymysqls_connect(url):
     sell_across_a_reconnect(url, "pymysql-autocommit", connect)
+
+
+@pytest.mark.parametrize("advice", ["without reconnect=True", "use PyMySQL"])
+def test_a_driver_that_can_reconnect_unseen_is_refused(url, monkeypatch, advice):
+    """PyMySQL stands in for MariaDB Connector/Python 1 and for pyodbc, which the tests do not install."""
+    with new_engine(url).connect() as db:
+        if advice == "use PyMySQL":
+            monkeypatch.setitem(sys.modules, "pyodbc", SimpleNamespace(Connection=pymysql.Connection))
+        else:
+            db.connection.driver_connection.auto_reconnect = True
+        with pytest.raises(TypeError, match=advice), fenced_transaction(FakeTicket(), db):
+            pytest.fail("the body ran")
+        assert not db.in_transaction()
 
 
 @pytest.fixture(scope="module")

@@ -120,8 +120,9 @@ def test_the_body_does_not_run_in_a_subtransaction(db, broker):
 
 
 @pytest.mark.parametrize("shared", [False, True])
-@pytest.mark.parametrize("key", ["varchar(255)", 'text COLLATE "POSIX"', 'text COLLATE "C"'])
-def test_the_marks_index_is_used_with_any_collation(postgresql_url, broker, key, shared):
+@pytest.mark.parametrize("key", ["text", "varchar(255)", 'text COLLATE "POSIX"', 'text COLLATE "C"'])
+@pytest.mark.parametrize(("name", "guard"), [("17", True), ("siège", True), ("siège", False)])
+def test_the_marks_index_is_used_with_any_collation(postgresql_url, broker, key, shared, name, guard):
     scans = "SELECT pg_stat_get_xact_numscans('ticketing_marks'::regclass)"
     engine = new_engine(postgresql_url)
     with engine.begin() as setup:
@@ -131,7 +132,7 @@ def test_the_marks_index_is_used_with_any_collation(postgresql_url, broker, key,
         )
     with closing(engine.raw_connection()) as pooled:
         db = pooled.driver_connection
-        with fenced_transaction(broker.lock("17", shared=shared), db):
+        with fenced_transaction(broker.lock(name, shared=shared), db, commit_guard=guard):
             assert db.execute(scans).fetchone() == (0,)
 
 

@@ -58,14 +58,14 @@ def warm_up(holder, engine):
     return engine
 
 
-def post(holder, app, path, engine=None):
+def post(holder, app, path, engine=None, **options):
     async def send():
         if engine:
             await (await engine.connect()).close()
         holder.begin()
         try:
             async with httpx.AsyncClient(
-                transport=httpx.ASGITransport(app), base_url="http://127.0.0.1"
+                transport=httpx.ASGITransport(app, **options), base_url="http://127.0.0.1"
             ) as client:
                 return await client.post(path, headers={"Authorization": f"Bearer {holder.name}"})
         finally:
@@ -85,6 +85,26 @@ def run_fastapi(store, driver, holder):
 def test_fastapi(search, postgresql):
     (driver,) = re.findall(r"`(\S+):///shop`", section(WEB, "FastAPI"))
     search(postgresql, partial(run_fastapi, postgresql, driver), one_seat(postgresql, SALES))
+
+
+def run_dependency(store, source, holder):
+    source = sample(WEB, "app = FastAPI()") + source
+    names = holder.execute(source, environment(store.url(holder, "postgresql+psycopg")))
+    path = f"/orders/{SEAT[holder.name]}/{holder.name}"
+    return post(holder, names["app"], path, names["Session"].kw["bind"], raise_app_exceptions=False)
+
+
+def test_a_fastapi_dependency(search, postgresql):
+    run = partial(run_dependency, postgresql, sample(WEB, "def lock_seat("))
+    search(postgresql, run, one_seat(postgresql, SALES))
+
+
+def test_a_dependency_with_the_default_scope_confirms_a_seat_twice(search, postgresql):
+    run = partial(
+        run_dependency, postgresql, changed(sample(WEB, "def lock_seat("), ', scope="function"', "")
+    )
+    with pytest.raises(AssertionError, match="sold twice"):
+        search(postgresql, run, one_seat(postgresql, SALES))
 
 
 def test_asyncpg_has_the_gap_that_the_guide_warns_of(search, postgresql):
@@ -204,6 +224,26 @@ def test_django(search, postgresql, django_view, replica):
     search(postgresql, django_view(sample(WEB, "get_or_create(")), one_seat(postgresql, SALES))
 
 
+ATOMIC_VIEW = """
+from types import SimpleNamespace
+from django.db import Error
+from ticketing import TicketError
+from ticketing.fencing import StaleTokenError
+
+def buy(request, seat):
+    try:
+        with transaction.atomic():
+            Sale.objects.using("default").count()
+            return SimpleNamespace(status_code=200 if sell(seat, request.customer.name) else 409)
+    except TicketError, StaleTokenError, Error:
+        return SimpleNamespace(status_code=503)
+"""
+
+
+def test_a_django_service_in_a_requests_transaction(search, postgresql, django_view, replica):
+    search(postgresql, django_view(sample(WEB, "def sell(") + ATOMIC_VIEW), one_seat(postgresql, SALES))
+
+
 def test_the_django_shop(search, postgresql, django_view, replica):
     search(postgresql, django_view(sample(DJANGO_SHOP)), one_seat(postgresql, ORDERS))
 
@@ -214,7 +254,8 @@ def test_a_read_of_the_replica_is_refused_until_the_router_follows_the_guide(
     view = django_view(changed(sample(DJANGO_SHOP), "using=connection.alias", ""))
     with pytest.raises(NoTransactionError, match="'replica'"):
         search(postgresql, view, one_seat(postgresql, ORDERS))
-    replica.db_for_read = lambda *_, **__: "default" if db.connection.in_atomic_block else "replica"
+    exec(sample(WEB, "class Router"), names := {})
+    replica.db_for_read = names["Router"]().db_for_read
     search(postgresql, view, one_seat(postgresql, ORDERS))
 
 

@@ -37,7 +37,7 @@ def adapt(connection: Any, options: Options) -> Adapter:
     for package in ("pymysql", "MySQLdb"):
         if is_a(connection, f"{package}.connections", "Connection"):
             return MySql(connection, options, package)
-    if _is_django(connection):
+    if is_django(connection):
         return Django(connection, options)
     if is_a(connection, "sqlalchemy.orm", "scoped_session"):
         connection = connection()
@@ -67,7 +67,7 @@ def adapt_async(connection: Any, options: Options) -> Adapter:
     )
 
 
-def _is_django(connection: object) -> bool:
+def is_django(connection: object) -> bool:
     """Whether this is `django.db.connection` or an item of `django.db.connections`."""
     proxy = is_a(connection, "django.utils.connection", "ConnectionProxy") and hasattr(connection, "vendor")
     return proxy or is_a(connection, "django.db.backends.base.base", "BaseDatabaseWrapper")

@@ -10,7 +10,7 @@ from copy import deepcopy
 from itertools import batched
 from typing import Any
 
-lazy from sqlalchemy import inspect, select, tuple_
+lazy from sqlalchemy import event, inspect, select, tuple_
 lazy from sqlalchemy.exc import InvalidRequestError
 lazy from sqlalchemy.orm import UserDefinedOption
 lazy from sqlalchemy.orm.attributes import set_committed_value
@@ -21,6 +21,8 @@ from ticketing.fencing.marks import POSTGRESQL
 _BATCH = 500
 """Objects per query, which keeps its parameters below every database's limit."""
 _SEARCH_PATH = "SHOW search_path"
+_WATCHED = "ticketing.rereads"
+"""The entry of `session.info` that lists the rereads of the caller's open transaction."""
 
 
 def refuse_old_values(session: Any, *, reread: bool) -> None:
@@ -29,17 +31,16 @@ def refuse_old_values(session: Any, *, reread: bool) -> None:
     if loaded and not reread:
         models = sorted({state.class_.__name__ for state in loaded})
         raise ValueError(
-            f"cannot begin a fenced transaction: the session holds values of {', '.join(models)} from before the"
-            " lock, which may be outdated; let the block open a new session with connect=, or pass reread=True for"
-            " the current values, or reread=False to keep the old ones"
+            f"cannot fence the transaction: the session holds values of {', '.join(models)} from before the lock,"
+            " which may be outdated; pass reread=True to load the current values, or reread=False to keep the old ones"
         )
     for state, names in loaded.items():
         for each in state.mapper.relationships:
             if each.uselist and each.key in names and _would_lose_filter(state, each):
                 raise ValueError(
                     f"cannot reread {each}: it may be filtered by contains_eager or and_(), which SQLAlchemy"
-                    f" would not repeat; call session.expire(object, [{each.key!r}]) before the block and query the"
-                    " rows inside it, or pass reread=False"
+                    f" would not repeat; call session.expire(object, [{each.key!r}]) first and query the"
+                    " rows in the fenced transaction, or pass reread=False"
                 )
 
 
@@ -100,6 +101,15 @@ class Reread:
         if changed and self._connection.dialect.name == POSTGRESQL:
             self._search_path = self._connection.exec_driver_sql(_SEARCH_PATH).scalar()
 
+    def watch(self) -> None:
+        """Run both checks in a transaction that the caller will commit."""
+        info = self._session.info
+        if _WATCHED not in info:  # SQLAlchemy lets no listener remove itself, so these stay with the session.
+            event.listen(self._session, "before_flush", _check_flushes)
+            event.listen(self._session, "before_commit", _check_ends)
+            event.listen(self._session, "after_transaction_end", _forget_rereads)
+        info.setdefault(_WATCHED, []).append(self)
+
     def check_flush(self, *_: object) -> None:
         """Refuse a `merge` that would restore a deleted row, and `flag_modified` for a value that was replaced."""
         for new in map(inspect, self._session.new if self._deleted else ()):
@@ -121,6 +131,21 @@ class Reread:
                 "cannot commit the fenced transaction: its body has changed search_path, so the reread may have used"
                 " another schema's tables; set the path in an after_begin hook, or pass reread=False"
             )
+
+
+def _check_flushes(session: Any, *_: object) -> None:
+    for reread in session.info.get(_WATCHED, ()):
+        reread.check_flush()
+
+
+def _check_ends(session: Any) -> None:
+    for reread in session.info.get(_WATCHED, ()):
+        reread.check_end()
+
+
+def _forget_rereads(session: Any, transaction: Any) -> None:
+    if transaction.parent is None:
+        session.info[_WATCHED] = []
 
 
 def _select(what: Any, mapper: Any, identities: Sequence[Any]) -> Any:
@@ -171,4 +196,5 @@ def _conflict(state: Any) -> Exception:
     return StaleDataError(
         f"cannot use {state.class_.__name__} {state.identity} in the fenced transaction: it differs from its row,"
         " which may have changed since the session loaded it; load it again, and make your change inside the block"
+        " or after advance_marks"
     )

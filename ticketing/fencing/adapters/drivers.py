@@ -81,6 +81,25 @@ def dialect_named(name: str) -> str:
     return DIALECTS[name]
 
 
+def refuse_hidden_reconnects(connection: Any) -> None:
+    """Raise `TypeError` for a MySQL connection that can reconnect inside C code, where the block cannot step in.
+
+    The new session autocommits, so the body's later writes would be stored without a mark.
+    """
+    if getattr(connection, "auto_reconnect", None) is True:  # MariaDB Connector/Python 1
+        why, advice = (
+            "reconnects by itself",
+            "open it without reconnect=True, and use pool_pre_ping=True instead",
+        )
+    elif is_a(connection, "pyodbc", "Connection"):
+        why, advice = "uses ODBC, which can reconnect by itself", "use PyMySQL or mysqlclient"
+    else:
+        return
+    raise TypeError(
+        f"cannot begin a fenced transaction: the connection {why}, and would then store writes without a mark; {advice}"
+    )
+
+
 def run(cursor: Any, statement: str, parameters: dict[str, object]) -> Sequence[Any]:
     """Run a statement on a new cursor, close that, and return the rows."""
     with cursor:
