@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, NodeProcess, run_ticketing
 
 STARTUP_S = 60.0
 STABLE_RAFT = """
@@ -99,3 +100,24 @@ async def rolling_restart(cluster: Cluster) -> AsyncIterator[None]:
         node.start()
         await cluster.wait_healthy(STARTUP_S)
     yield
+
+
+async def command(cluster: Cluster, *words: str) -> str:
+    """Run a command that must succeed, and return its output."""
+    done = await asyncio.to_thread(run_ticketing, *words, folder=cluster.folder, within_s=3 * STARTUP_S)
+    assert done.status == 0, done
+    return done.out
+
+
+async def move(cluster: Cluster, old: NodeProcess, host: str) -> None:
+    """Replace a running node with one on another host."""
+    replace = ("node", "replace", old.place, "--host", host, "--yes", "--json")
+    prepared = json.loads(await command(cluster, *replace, "--no-wait"))["folder"]
+    new = NodeProcess(cluster.folder / prepared)
+    new.ca = old.ca
+    cluster.nodes.append(new)
+    new.start()
+    await command(cluster, *replace)
+    await old.ended(STARTUP_S)
+    cluster.nodes.remove(old)
+    await cluster.wait_healthy(STARTUP_S)

@@ -1,18 +1,28 @@
-"""All libraries use the same keys and permits of one TLS cluster, through each kind of leader change."""
+"""All libraries use the same keys and permits of one TLS cluster, through leader changes and replacements."""
 
 import asyncio
 import contextlib
+import json
 from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from tests.conformance.clusters import STARTUP_S, Clusters, killed_leader, rolling_restart, silent_leader
+from tests.conformance.clusters import (
+    STARTUP_S,
+    Clusters,
+    command,
+    killed_leader,
+    move,
+    rolling_restart,
+    silent_leader,
+)
 from tests.conformance.context import Broker, Context, Ticket
 from tests.conformance.library import LIBRARIES, Driver, Library
 from tests.conformance.scenarios.clusters import connected, release_with_failover
 from tests.support.cluster import Cluster
+from tests.support.needs import need_second_loopback_address
 from tests.support.waiting import until, until_async
 
 pytestmark = pytest.mark.process
@@ -34,6 +44,8 @@ class Ledger:
         self._holders: dict[str, str] = {}
         self._tokens: dict[str, int] = {}
         self.holds: Counter[tuple[str, str]] = Counter()
+        self.released: set[int] = set()
+        """The fencing tokens of the holds that have ended."""
 
     @contextlib.asynccontextmanager
     async def holding(self, library: str, ticket: Ticket) -> AsyncIterator[None]:
@@ -47,6 +59,7 @@ class Ledger:
         for key in keys:
             del self._holders[key]
         await release_with_failover(ticket)
+        self.released.add(ticket.token)
         self.holds[library, "permits" if ticket.slots else "lock"] += 1
 
 
@@ -133,29 +146,62 @@ async def broker_of(library: Library, cluster: Cluster, folder: Path) -> AsyncIt
     assert (status, driver.stderr() if status else "") == (0, "")
 
 
-@pytest.mark.skipif(len(BUILT) < 2, reason="only one library's driver is built")
-@pytest.mark.parametrize("libraries", [BUILT], ids=["+".join(library.name for library in BUILT)])
-async def test_exclusion_tokens_and_order_hold_across_libraries(
-    libraries: list[Library], tmp_path: Path
-) -> None:
-    async with contextlib.AsyncExitStack() as stack:
-        cluster = Cluster(tmp_path / "cluster", 3, ("--tls",))
-        stack.callback(lambda: print(cluster.logs()))
-        stack.callback(cluster.end)
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    cluster = Cluster(tmp_path / "cluster", 3, ("--tls",))
+    try:
         cluster.start()
         await cluster.wait_healthy(STARTUP_S)
-        brokers = {
+        yield cluster
+    finally:
+        cluster.end()
+        print(cluster.logs())
+
+
+@pytest.fixture(params=[BUILT], ids=["+".join(library.name for library in BUILT)])
+async def brokers(
+    request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path
+) -> AsyncIterator[dict[str, Broker]]:
+    async with contextlib.AsyncExitStack() as stack:
+        yield {
             library.name: await stack.enter_async_context(broker_of(library, cluster, tmp_path))
-            for library in libraries
+            for library in request.param
         }
-        ledger = Ledger()
-        for number, fault in enumerate((killed_leader, silent_leader, rolling_restart)):
-            holder = libraries[-1 - number % len(libraries)].name
-            # The failed node returns only after the libraries have managed without it.
-            async with (
-                contextlib.AsyncExitStack() as recovery,
-                contention(brokers, ledger),
-                queue(brokers, ledger, holder),
-            ):
-                await recovery.enter_async_context(fault(cluster))
-            await cluster.wait_healthy(STARTUP_S)
+
+
+@pytest.mark.skipif(len(BUILT) < 2, reason="only one library's driver is built")
+async def test_exclusion_tokens_and_order_hold_across_libraries(
+    cluster: Cluster, brokers: dict[str, Broker]
+) -> None:
+    ledger = Ledger()
+    for number, fault in enumerate((killed_leader, silent_leader, rolling_restart)):
+        holder = list(brokers)[-1 - number % len(brokers)]
+        # The failed node returns only after the libraries have managed without it.
+        async with (
+            contextlib.AsyncExitStack() as recovery,
+            contention(brokers, ledger),
+            queue(brokers, ledger, holder),
+        ):
+            await recovery.enter_async_context(fault(cluster))
+        await cluster.wait_healthy(STARTUP_S)
+
+
+async def test_programs_and_the_history_outlive_every_host(
+    cluster: Cluster, brokers: dict[str, Broker]
+) -> None:
+    need_second_loopback_address()
+    ledger = Ledger()
+    async with contextlib.AsyncExitStack() as holds, contention(brokers, ledger):
+        for library, broker in brokers.items():
+            await holds.enter_async_context(ledger.holding(library, await take(broker, f"held/{library}")))
+        before = set(ledger.released)
+        leader = await cluster.leader()
+        # With the leader last, no hint names the first two new hosts.
+        for number, node in enumerate([*cluster.others(leader), leader], 2):
+            await move(cluster, node, f"127.0.0.{number}")
+        leader = await cluster.leader()
+        leader.kill()
+        await cluster.leader(cluster.others(leader), STARTUP_S)
+    export = await command(cluster, "locks", "history", "--export", "jsonl", "--allow-gaps")
+    assert before
+    assert before <= {int(json.loads(line)["token"]) for line in export.splitlines()}

@@ -27,9 +27,8 @@ def test_a_member_refuses_the_files_of_a_standalone_node(on_loop, tmp_path, monk
 
 def new_node(root, nodes, cluster_id="", **options):
     """Create a cluster with new secrets, and return the directory of its first node."""
-    write_cluster(
-        plan_cluster(nodes=nodes, tls=False, now_ms=1, **options)._replace(cluster_id=cluster_id), root
-    )
+    planned = plan_cluster(nodes=nodes, tls=False, now_ms=1, **options)
+    write_cluster(replace(planned, cluster_id=cluster_id), root)
     return root / "node-1"
 
 
