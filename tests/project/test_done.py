@@ -136,10 +136,11 @@ def cluster(*earlier, mode="ssh", **troubles):
 
 
 def upgraded_cluster(s):
-    """Its nodes run 2.0 from files that the command cannot reach."""
+    """Its nodes run from files that the command cannot reach."""
     hosts = Hosts(s.folder, s.patch, "manual")
     status = hosts.leader.status
-    hosts.leader.status = lambda name: status(name) | {"cluster_version": 1, "configured_cluster_version": 1}
+    versions = {"cluster_version": 1, "configured_cluster_version": 1, "supported_cluster_version": 3}
+    hosts.leader.status = lambda name: status(name) | versions
 
 
 HELD = answers("/v1/locks", {"locks": [lock("k")], "next": None})
@@ -232,6 +233,7 @@ ROWS = [
     Row("config set history.enabled false", cluster(), 2, "add --yes"),
     Row("finish-upgrade --yes", upgraded_cluster, 9, "copy the node.toml of node-1, node-2 and node-3"),
     Row("config pull --yes", cluster(**NO_SSH), 9, "did not read the files"),
+    Row("config add-id --dir nowhere", nothing, 2),
     Row("config rebuild --dir nowhere", nothing, 2),
     Row("token rotate", cluster(**NO_RELOAD), 9),
     Row("token list --dir nowhere", nothing, 2),

@@ -93,10 +93,10 @@ class Proxy:
         self.pairs: list[_Pair] = []
         self.address = ""
 
-    async def start(self):
+    async def start(self, host="127.0.0.1"):
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: _End(_Pair(self)), "127.0.0.1", 0)
-        self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        self._server = await loop.create_server(lambda: _End(_Pair(self)), host, 0)
+        self.address = f"{host}:{self._server.sockets[0].getsockname()[1]}"
 
     def dial(self, pair):
         task = asyncio.ensure_future(self._dial(pair))

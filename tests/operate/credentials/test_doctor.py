@@ -382,3 +382,26 @@ def test_a_node_that_is_too_old_gets_no_advice_to_finish_the_upgrade() -> None:
     found = list(checks.statuses(replies(node_status(1), old, node_status(3))))
     assert any("node-2 runs 1.10.0" in str(each.problem) for each in found)
     assert not any("finish-upgrade" in str(each.remedy) for each in found)
+
+
+OF_2_0 = {"cluster_version": 2, "configured_cluster_version": 2}
+
+
+@pytest.mark.parametrize(
+    ("common", "third", "advice"),
+    [
+        ({}, {}, None),
+        ({"cluster_id": "0123456789ab"}, {}, None),
+        ({"cluster_id": "0123456789ab"}, {"cluster_id": None}, "node-3 lacks the cluster ID"),
+        ({}, {"configured_cluster_version": 2}, "node-3 lacks cluster version 3"),
+        (OF_2_0, {}, "the cluster has no ID"),
+        (OF_2_0, {"supported_cluster_version": None}, "upgrade node-3 to 3.0 first"),
+        (dict.fromkeys(OF_2_0, 1), {}, "the cluster refuses weights"),
+    ],
+)
+def test_the_advice_to_finish_the_upgrade_fits_the_nodes(common, third, advice) -> None:
+    nodes = (node_status(1, **common), node_status(2, **common), node_status(3, **common | third))
+    found = [
+        str(each.message) for each in checks.statuses(replies(*nodes)) if "finish-upgrade" in str(each.remedy)
+    ]
+    assert [advice in text for text in found] == ([True] if advice else [])

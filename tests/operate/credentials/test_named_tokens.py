@@ -1,7 +1,6 @@
 """The `token` commands for named tokens, and the other commands that must preserve them."""
 
 import itertools
-import re
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from ticketing.common.inputs.client_file import read_client_file
 from ticketing.operate.config.credentials.secret_files import KINDS
 from ticketing.operate.config.edit import set_values
 from ticketing.operate.config.load import load_node
+from ticketing.operate.config.revision import without_revision
 from ticketing.operate.diagnostics import checks
 from ticketing.protocol.rights import Rights
 
@@ -31,7 +31,7 @@ def test_add_list_update_and_remove(make_hosts, mode):
     added = hosts.run(ADD)
     assert added["changed"] == list(NODES)
     assert_works(hosts)
-    after = {path: re.sub(rb"# Token revision.*\n", b"", data) for path, data in hosts.files().items()}
+    after = {path: without_revision(data) for path, data in hosts.files().items()}
     assert before.items() <= after.items()
     assert {path.stat().st_mode & 0o777 for path in hosts.files().keys() - before} == {0o600}
     assert hosts.run(ADD) == added | {"changed": []}

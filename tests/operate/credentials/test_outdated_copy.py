@@ -14,6 +14,7 @@ from ticketing.common.inputs.client_file import read_admin_file
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.revision import read_revision, with_revision
 from ticketing.operate.credentials.diagnosis import token_standing
 from ticketing.operate.credentials.survey import OUTDATED
 from ticketing.server.shell.state_dir import StateLock
@@ -295,9 +296,9 @@ def test_edit_by_hand_is_a_change_of_this_copy(make_hosts, mode):
 @pytest.mark.parametrize("change", ["token rotate --kind peer", "cert rotate --ca --yes"])
 def test_change_by_1_10_is_noticed_although_it_kept_the_revision(hosts, change):
     def as_1_10(text):
-        return re.sub(r"# Token revision: .*", line, text)
+        return with_revision(text, revision, digest[:12])
 
-    line = re.search(r"# Token revision: \d+ \w{12}", (hosts.root / "node-1/node.toml").read_text())[0]
+    revision, digest = read_revision((hosts.root / "node-1/node.toml").read_text())
     miss(hosts, change)
     for name in NODES:
         for file in (hosts.root / name / "node.toml", hosts.directories[name] / "node.toml"):

@@ -210,5 +210,5 @@ def test_each_spelling_that_a_node_reads_can_be_edited(make_hosts, mark, end, co
         before = on_hosts(hosts)
         hosts.run(command)
         content = (hosts.root / "node-1/node.toml").read_bytes()
-        assert (on_hosts(hosts) != before, content.count(b"Token revision")) == (True, 1)
+        assert (on_hosts(hosts) != before, content.count(b"revision_digest")) == (True, 1)
         assert (end, count) != (b"\r\n", -1) or content.count(b"\n") == content.count(b"\r\n")

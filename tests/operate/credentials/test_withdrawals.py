@@ -11,6 +11,7 @@ import pytest
 from tests.operate.credentials.hosts import INTERRUPTED, NODES
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.revision import read_revision, with_revision
 from ticketing.operate.credentials import reload, rollout
 from ticketing.operate.deploy.kubernetes import CHART_VALUES
 from ticketing.operate.remote import ssh
@@ -149,7 +150,8 @@ def test_removal_that_1_10_left_unfinished_is_finished(make_hosts):
     hosts.run(ADD)
     (removed,) = hosts.run(f"{REVOKE} --files-only")["fingerprints"]
     for file in hosts.root.glob("node-*/node.toml"):
-        file.write_text(re.sub(r"(# Token revision: \d+ \w{12})\w+", r"\1", file.read_text()))
+        revision, digest = read_revision(text := file.read_text())
+        file.write_text(with_revision(text, revision, digest[:12]))
     note = {"kind": "client", "fingerprints": [removed], "logins": [removed], "name": "leaked", "whole": True}
     record = {"removals": [note], "revisions": ClusterDirectory(hosts.root).token_changes.revisions}
     (hosts.root / "token-changes.json").write_text(json.dumps(record))

@@ -10,6 +10,8 @@ from tests.support.sampling import sample
 from ticketing.common.units import SECOND
 from ticketing.operate.api_client.client import Reply
 from ticketing.operate.api_client.health import cluster_health
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.identity import id_in
 from ticketing.operate.config.load import load_node
 from ticketing.server.admin.status_json import status_json
 
@@ -31,6 +33,10 @@ def versions(site):
     site.world.run(SECOND)
     statuses = (host.up.status() for host in site.running())
     return [(status.cluster_version, status.configured_cluster_version) for status in statuses]
+
+
+def ids(site):
+    return {host.up.status().cluster_id for host in site.running()}
 
 
 def files(site):
@@ -56,6 +62,39 @@ def test_the_command_asks_once_and_needs_no_restart(site):
     assert (versions(site), doctor_says(site)) == (FINISHED, [])
     assert ([host.node for host in site.running()], site.holds(b"held")) == (processes, True)
     assert site.told("finish-upgrade")[0] == 0
+
+
+def test_a_cluster_that_2_0_has_finished_gets_an_id_on_its_nodes_and_in_admin_toml(tmp_path):
+    with serving(tmp_path, prepare=lambda root: as_if_upgraded(root, 2)) as site:
+        (notice,) = doctor_says(site)
+        assert ("has no ID" in notice, "weights" in notice) == (True, False)
+        client_file = (site.root / "client.toml").read_bytes()
+        code, said = site.told(FINISH)
+        assert (code, versions(site), "ticketing config add-id" in said) == (0, FINISHED, True)
+        assert ids(site) == {id_in(site.root / "admin.toml")} != {""}
+        assert (site.root / "client.toml").read_bytes() == client_file
+
+
+def test_a_copy_with_another_peer_secret_takes_the_id_of_the_running_nodes(site, tmp_path):
+    clone = shutil.copytree(site.root, tmp_path / "clone")
+    for file in clone.glob("*/node.toml"):
+        set_values(file, {"secrets.peer_secrets": ["another secret of the peers"]})
+    assert site.told(FINISH)[0] == 0
+    assert site.told(FINISH, f"--files-only --config {clone}")[0] == 0
+    assert {id_in(file) for file in clone.glob("*/node.toml")} == ids(site)
+
+
+def test_a_copy_that_has_missed_a_move_derives_the_same_id(site, tmp_path):
+    clone = shutil.copytree(site.root, tmp_path / "clone")
+    for file in clone.glob("*/node.toml"):
+        set_values(file, {"cluster.nodes[3].client": "former:5225"})
+    for file in (*site.root.glob("*/node.toml"), *site.remote.rglob("node.toml")):
+        set_values(file, {"cluster.generation": 1})
+    for host in site.running():
+        host.reload()
+    for root in (site.root, clone):
+        assert site.told(FINISH, f"--files-only --config {root}")[0] == 0
+    assert id_in(clone / "admin.toml") == id_in(site.root / "admin.toml") != ""
 
 
 def test_a_silent_node_stops_the_command_before_any_change(site):
@@ -103,6 +142,7 @@ def test_an_interrupted_command_can_be_run_again(site, last):
     site.on_point, site.interrupted = lambda label: None, False
     assert [in_force for in_force, _ in versions(site)] == [1 if last < 5 else 3] * 3
     assert (site.told(FINISH)[0], versions(site), site.holds(b"held")) == (0, FINISHED, True)
+    assert ids(site) == {id_in(site.root / "admin.toml")}
 
 
 def test_an_older_copy_of_the_directory_cannot_undo_it(site, tmp_path):

@@ -20,8 +20,10 @@ from ticketing.server.node.peers.handshake import Refusal
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
-async def command(cluster, line):
-    return await asyncio.to_thread(run_ticketing, *line.split(), folder=cluster.folder, within_s=90)
+async def command(cluster, line, program=PROJECT):
+    return await asyncio.to_thread(
+        run_ticketing, *line.split(), folder=cluster.folder, within_s=90, program=program
+    )
 
 
 async def assert_unsupported(cluster):
@@ -62,27 +64,35 @@ async def test_an_unfinished_cluster_of_the_last_release_needs_the_command_for_w
 
     third.start()
     await cluster.wait_healthy()
+    for line in ("finish-upgrade --yes", "finish-upgrade --yes --files-only"):
+        done = await command(cluster, line)
+        assert (done.status, "release on node-3 does not support" in done.error) == (9, True), done
+    assert [node.config.read_bytes() for node in cluster.nodes] == files
+
+    await restart(third, PROJECT)
+    await cluster.wait_healthy()
     done = await command(cluster, "finish-upgrade --yes --json")
     assert (done.status, json.loads(done.out)["confirmed"]) == (0, ["node-1", "node-2", "node-3"]), done
     assert await take_weighted(cluster, 3) == (0, 1, 2)
     assert "finish-upgrade" not in (await command(cluster, "doctor")).error
 
-    # The finished cluster still rolls back.
-    for node in (first, second):
-        await restart(node, previous)
-        await cluster.wait_healthy()
+    # The last release does not start from the new file, and leaves the saved state alone.
+    await restart(first, previous)
+    assert (await first.ended(), "cluster.cluster_version" in first.log_tail()) == (2, True)
+    first.program = PROJECT
+    first.start()
+    await cluster.wait_healthy()
     assert await take_weighted(cluster, 2) == (3, 4)
 
     # With its old file and no saved state, only its peers tell a node the version before it gets their snapshot.
     third.terminate()
     await third.ended(30)
     third.config.write_bytes(files[2])
-    third.program = PROJECT
     third.start("--no-resume")
     await third.logged(event="snapshot installed")
-    assert (len(await held_locks(cluster)), await cluster_versions(third)) == (2, (2, 1))
+    assert (len(await held_locks(cluster)), await cluster_versions(third)) == (2, (3, 1))
     assert (await command(cluster, "finish-upgrade")).status == 0
-    assert await cluster_versions(third) == (2, 2)
+    assert await cluster_versions(third) == (3, 3)
 
 
 @pytest.mark.parametrize("commit", [LAST_RELEASE])
@@ -115,7 +125,8 @@ async def test_a_standalone_node_resumes_its_weights_although_its_file_lacks_the
     cluster.start()
     await cluster.leader()
     await assert_unsupported(cluster)
-    assert (await command(cluster, "finish-upgrade --yes")).status == 0
+    # The last release's command sets version 2, which both releases support.
+    assert (await command(cluster, "finish-upgrade --yes", previous)).status == 0
     assert await take_weighted(cluster, 3) == (0, 1, 2)
 
     as_if_upgraded(cluster.folder)
@@ -129,6 +140,7 @@ async def test_a_standalone_node_resumes_its_weights_although_its_file_lacks_the
 async def test_a_release_without_weights_gets_none_from_its_saved_state_or_its_peers(make_cluster, previous):
     cluster = make_cluster()
     third = cluster.nodes[2]
+    as_if_upgraded(cluster.folder, 2)
     cluster.start()
     await cluster.wait_healthy()
     assert await take_weighted(cluster, 3) == (0, 1, 2)

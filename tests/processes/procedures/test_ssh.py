@@ -51,7 +51,11 @@ def test_first_push_creates_private_files_for_the_service_user(remote):
         ["permit.json"],
         0,
     )
-    for text in ("# Token revision: 17 ab (keep)\n[node]", "\ufeff# Token revision: 17 ab\r[node]\r"):
+    for text in (
+        "# revision = 99\r\n[secrets]\r\nrevision = 17\r\nrevision_digest = '99'",
+        "# Token revision: 17 ab (keep)\n[node]",
+        "\ufeff# Token revision: 17 ab\r[node]\r",
+    ):
         (remote / "node.toml").write_bytes(text.encode())
         assert inspect(TARGET, FILES, "state")[1:] == (["permit.json"], 17)
     (remote / "empty").touch()
