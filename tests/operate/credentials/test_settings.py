@@ -142,7 +142,7 @@ def test_the_next_step_is_a_command(hosts, key, command):
 
 
 def test_a_push_advises_no_restart_that_cannot_apply_the_setting(hosts):
-    hosts.run("config set cluster.delta_ms 700")
+    hosts.run("config set cluster.delta_ms 700 --yes")
     hosts.run("config push")
     assert ("--no-resume" in hosts.output, "node restart" in hosts.output) == (True, False)
 
