@@ -205,7 +205,7 @@ class Clients:
             session.legacy = True
             self.legacy_count += 1
             self.counters["legacy_sessions"] += 1
-            message = "A client uses the legacy protocol. Check that it is not the npm client 0.1.0, which cannot release."
+            message = "A client uses the legacy protocol. The npm client 0.1.0 among these cannot release."
             self._shell.log("info", "legacy client", message=message, remote=session.remote)
         return True
 
