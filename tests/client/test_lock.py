@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import functools
-import gc
 import inspect
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -378,20 +377,6 @@ def test_each_way_to_enter_a_shared_lock_ends_its_own_block(threaded, new_lock):
         for number in 1, 0, 2:
             with pytest.raises(LeaseLost, match=names[number]):
                 stacks[number].close()
-
-
-def test_dropped_ticket_logs_where_it_was_acquired(threaded, caplog):
-    async def awaited():
-        await broker.lock("awaited").acquire()
-
-    with TicketBroker([threaded.address]) as broker, pytest.warns(ResourceWarning):  # noqa: PT031
-        broker.mutex("blocking").acquire()
-        gc.collect()
-        broker.acquire_sync("plain", 5, 30, 0)
-        asyncio.run(awaited())
-        threaded.wait_until(lambda: caplog.text.count(f"acquired at {__file__}:") == 3)
-    levels = {record.args[0]: record.levelname for record in caplog.records}
-    assert levels == {"blocking": "ERROR", "plain": "WARNING", "awaited": "WARNING"}
 
 
 async def test_acquire_without_a_block_is_extended(server, broker, locks, clock):

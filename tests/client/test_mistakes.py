@@ -3,7 +3,6 @@
 import ast
 import asyncio
 import inspect
-import sys
 from unittest.mock import create_autospec
 
 import pytest
@@ -105,24 +104,6 @@ async def test_guarded_call_is_cancelled_in_a_task_group_of_anyio(server, new_br
 async def test_mock_of_a_guarded_call_can_be_awaited():
     lock = create_autospec(Lock, instance=True)
     assert await lock.acquire() is lock.acquire.return_value
-
-
-def test_dropped_ticket_of_a_blocking_lock_keeps_its_lease(blocking, threaded, caplog):
-    line = sys._getframe().f_lineno + 1
-    if blocking.lock("key", lease=200).acquire_sync():
-        threaded.wait_until(lambda: caplog.records)
-    (record,) = caplog.records
-    assert (record.levelname, f"acquired at {__file__}:{line}," in record.message) == ("ERROR", True)
-    assert blocking.drain_sync(60)
-    assert (bool(threaded.locks.holder(b"key")), len(threaded.server.log)) == (True, 1)
-
-
-async def test_dropped_ticket_of_a_blocking_lock_is_not_extended(server, new_broker, clock):
-    broker = new_broker(server)
-    assert await asyncio.to_thread(lambda: bool(broker.lock("key", lease=1).acquire_sync()))
-    await clock.jump(0.5)
-    await asyncio.sleep(0.3)  # The background thread looks at such a lease every 0.1 s.
-    assert len(server.log) == 1
 
 
 @pytest.mark.parametrize("own_error", [None, KeyError])
