@@ -187,7 +187,7 @@ class RandomLoad:
         return "held"
 
     async def _drop(self):
-        ticket = await self._acquire()
+        ticket = await asyncio.create_task(self._acquire())  # A dropped lock lasts as long as its task.
         self.begin(ticket)
         self.end(ticket)
         # The broker's thread may hold the last reference, so the finalizer can run there a moment later.

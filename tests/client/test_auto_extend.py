@@ -206,13 +206,14 @@ async def test_invalid_time_limit_is_refused(new_broker, limit):
     assert caught.value.kind == "invalid_input"
 
 
-async def test_collected_ticket_is_no_longer_extended(new_server, new_broker, clock):
+async def test_collected_ticket_of_an_ended_task_is_no_longer_extended(new_server, new_broker, clock):
     server = await new_server()
     locks = FakeLockTable(server)
     broker = new_broker(server)
-    ticket: Ticket | None = await broker.acquire("key", 5, 3, 0, auto_extend=True)
+    ticket: Ticket | None = await asyncio.create_task(broker.acquire("key", 5, 3, 0, auto_extend=True))
     assert ticket is not None
     await ticket.__aenter__()
+    await run_pending()  # the loop drops its reference to the task
     with warnings.catch_warnings(record=True):
         warnings.simplefilter("always")
         ticket = None

@@ -281,7 +281,8 @@ def test_draining_ends_a_waiter_on_a_direct_connection_and_allows_re_entry(threa
 async def test_draining_waits_for_no_detached_lost_or_dropped_ticket(new_server, new_broker):
     server = await new_server()
     locks, broker = FakeLockTable(server), new_broker(server)
-    detached, lost, dropped = [await broker.acquire(key, 5, 30, 0) for key in ("detached", "lost", "dropped")]
+    dropped = await asyncio.create_task(broker.acquire("dropped", 5, 30, 0))  # Its task has ended.
+    detached, lost = [await broker.acquire(key, 5, 30, 0) for key in ("detached", "lost")]
     detached.detach()
     locks.free(b"lost")
     assert not await lost.extend()

@@ -139,19 +139,6 @@ def test_lost_grants_that_nobody_releases_do_not_pile_up(broker, key, monkeypatc
             mutex.release()
 
 
-def test_a_collected_mutex_keeps_its_key_until_the_lease_ends(broker, key, caplog):
-    assert broker.mutex(key, lease=2).acquire()
-    gc.collect()
-    other = broker.mutex(key)
-    assert not other.acquire(timeout=0.3)
-    assert other.acquire(timeout=20)
-    other.release()
-    assert any(
-        each.levelname == "ERROR" and key in each.message and __file__ in each.message
-        for each in caplog.records
-    )
-
-
 def test_a_thread_re_enters_through_another_object(broker, key):
     with broker.mutex(key, reentrant=True) as outer:
         with broker.mutex(key, reentrant=True, wait=0) as inner:

@@ -71,7 +71,8 @@ async def test_each_hold_emits_one_ended_event(new_server, new_broker, clock):
     with warnings.catch_warnings(record=True):
         warnings.simplefilter("always")
         del ticket
-        await broker.acquire("key", 5, 30, 0)
+        await asyncio.create_task(broker.acquire("key", 5, 30, 0))
+        await run_pending()
         gc.collect()
     await run_pending()
     assert counters.ended == {"not_held": 1, "unanswered": 1, "collected": 1}

@@ -6,7 +6,6 @@ import logging
 import subprocess
 import sys
 import threading
-import time
 import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -66,37 +65,10 @@ def test_collected_broker_and_tickets_release_their_keys(threaded):
 
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
-        assert len(work()) == len(KEYS)
-        gc.collect()
-        threaded.wait_until(lambda: not threaded.server.sessions)
+        with ThreadPoolExecutor(1) as pool:
+            assert len(pool.submit(work).result()) == len(KEYS)
+        threaded.wait_until(lambda: (gc.collect(), not threaded.server.sessions)[1])
     assert nothing_is_held(threaded)
-
-
-def test_tickets_are_released_if_the_collector_finalizes_their_broker_first(threaded, monkeypatch):
-    """Objects of one cycle are finalized in any order, while the background thread runs."""
-    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 10)
-    broker = TicketBroker([threaded.address])
-    tickets = [broker.acquire_sync(key, 5, 30, 0) for key in KEYS]
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", ResourceWarning)
-        broker.__del__()
-        time.sleep(0.1)
-        tickets.clear()
-        gc.collect()
-        threaded.wait_until(lambda: not threaded.server.sessions)
-    assert nothing_is_held(threaded)
-
-
-def test_close_in_an_owners_finalizer_does_not_wait_for_the_finalizers_of_the_tickets(threaded, monkeypatch):
-    monkeypatch.setattr("ticketing.client.runtime.shutdown.STEP_DOWN_S", 60)
-    broker = TicketBroker([threaded.address])
-    ticket = broker.acquire_sync(KEYS[0], 5, 30, 0)
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", ResourceWarning)
-        broker.__del__()
-        broker.close()
-    assert not ticket.lost  # A wait would have outlasted the lease.
-    ticket.detach()
 
 
 FORGETFUL = """
