@@ -127,10 +127,11 @@ def test_once_warns_of_a_skip_at_the_end_of_the_hold(run_cli, standalone, monkey
     assert err == "" if quiet else "make --once shorter than the schedule's interval" in err
 
 
-def test_once_warns_if_the_previous_run_holds_the_key(ticketing):
+def test_once_fails_if_the_previous_run_holds_the_key(ticketing):
     token = ticketing.ok("acquire", "hung", "--lease", "4m")
     code, out, err = ticketing.run("run", "hung", "--once", "4m", "--quiet", "--", "echo", "ran")
-    assert (code, out, "no host runs 'hung'" in err) == (0, "", True)
+    assert (code, out, "no host runs 'hung'" in err) == (3, "", True)
+    assert ticketing.run("run", "hung", "--once", "4m", "--", "echo", "ran") == (0, "", "")  # another host
     assert token in ticketing.ok(*re.search("`ticketing (.*)`", err)[1].split())
 
 
@@ -186,13 +187,22 @@ def test_guide_crontab_and_timer_survive_an_outage(tmp_path):
     assert (tmp_path / "runs").read_text() == "ran\n"
 
 
-def test_run_extends_and_acquire_does_not(ticketing):
+def test_run_extends_a_given_lease_and_acquire_does_not(ticketing):
     run, acquire = (
         ticketing.start(name, name, "--lease", "4s", "--", "sleep", "4.5") for name in ("run", "acquire")
     )
     assert run.communicate(timeout=TIMEOUT_S) == ("", "")
     assert "--extend" in acquire.communicate(timeout=TIMEOUT_S)[1]
     assert (run.returncode, acquire.returncode) == (0, 11)
+
+
+def test_acquire_extends_its_default_lease(run_cli, standalone, monkeypatch):
+    monkeypatch.setattr("ticketing.cli.locking.acquire.LEASE_S", 4)
+    assert run_cli("acquire", "default", "--config", str(standalone.config), "--", "sleep", "4.5") == (
+        0,
+        "",
+        "",
+    )
 
 
 def test_minimum_hold_outlasts_a_short_job(ticketing):

@@ -24,8 +24,8 @@ because the cancelled step may still be working. Without a release, the key stay
 an operator uses {cmd.LOCKS_REVOKE("KEY", "TOKEN")!s}. The background process exits within a third of the lease after
 the release.
 
-With `-- CMD`, run CMD under the lock and release it afterwards. CMD is stopped before the lease expires, so a longer
-job needs --extend or `ticketing run`.
+With `-- CMD`, run CMD under the lock and release it afterwards. The lease is extended while CMD runs. If you give
+--lease without --extend, the lease is fixed, and CMD is stopped before it expires.
 """
 _EXAMPLE = example(
     "ticketing acquire stock/42 --wait 5 --lease 30",

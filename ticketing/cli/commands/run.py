@@ -13,7 +13,8 @@ Up to 16 keys are locked together, all or none. With --limit, CMD finds its slot
 --weight, it finds all its slots in TICKETING_SLOTS, such as 0,1,5.
 
 Exits with CMD's code, or with 3 if the lock is held elsewhere, 11 if it was lost, and 124 after --max-time.
-With --once, a skipped run exits with 0, and an outage is an error after half of the hold.
+With --once, a skip for another host's run exits with 0. If an earlier run has not ended, no host runs CMD, and the
+call that finds this out exits with 3. An outage is an error after half of the hold.
 """
 _EXAMPLE = example("ticketing run backup --wait 10m --max-time 1h -- ./backup.sh")
 
