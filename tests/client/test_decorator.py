@@ -136,15 +136,12 @@ def test_lock_above_a_celery_task_is_refused(broker):
 
 @pytest.mark.framework
 @pytest.mark.parametrize("framework", ["huey", "dramatiq"])
-def test_lock_above_another_task_object_warns_and_still_locks_the_call(threaded, broker, caplog, framework):
+def test_lock_above_another_task_object_is_refused(broker, framework):
     def report():
         pass
 
     task = MemoryHuey().task() if framework == "huey" else dramatiq.actor(broker=StubBroker())
     registered = task(broker.lock("below")(report))
-    assert not caplog.records
-    broker.lock("above")(registered)()
-    (message,) = caplog.messages
-    assert "report" in message
-    assert "put it below" in message
-    assert threaded.server.log[0].key == b"above"
+    for decorator in broker.lock("above"), broker.once("above", hold=5):
+        with pytest.raises(InvalidInputError, match=r"report.* without the lock; put `@broker\..*` below"):
+            decorator(registered)

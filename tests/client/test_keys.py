@@ -1,5 +1,7 @@
 """Keys from arbitrary text: `key_of`, and the decorators' templates."""
 
+import subprocess
+import sys
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -8,6 +10,8 @@ from typing import NamedTuple
 from uuid import UUID
 
 import pytest
+lazy import sqlalchemy
+lazy from sqlalchemy import orm
 
 from tests.conformance.vectors import KEYS
 from ticketing import InvalidInputError, TicketBroker, key_of
@@ -105,6 +109,54 @@ def test_text_that_differs_between_workers_is_refused(locked_key, threaded, valu
     with pytest.raises(InvalidInputError, match=r"key: \{value\} gives .* differ between workers"):
         locked_key("a/{value}", value)
     assert not threaded.server.log
+
+
+@pytest.mark.framework
+@pytest.mark.parametrize(
+    ("template", "wrap"),
+    [
+        ("a/{value}", lambda row: row),
+        ("a/{value.left}", lambda row: Pair(row, 1)),
+        ("a/{value}", lambda row: [row]),
+    ],
+)
+def test_model_of_sqlalchemy_is_refused_whatever_it_prints(locked_key, threaded, template, wrap):
+    class Account:
+        def __repr__(self):
+            return "Acme"
+
+    mapping = orm.registry()
+    key = sqlalchemy.Column("id", sqlalchemy.Integer, primary_key=True)
+    mapping.map_imperatively(Account, sqlalchemy.Table("accounts", mapping.metadata, key))
+    with pytest.raises(
+        InvalidInputError, match=r"contains the model Account, .* such as \{value[.a-z]*\.id\}"
+    ):
+        locked_key(template, wrap(Account(id=7)))
+    assert not threaded.server.log
+    assert locked_key("a/{value.id}", Account(id=7)) == "a/7"
+    assert locked_key("a/{value}", UUID(int=7)) == f"a/{UUID(int=7)}"
+
+
+WITH_DJANGO = """
+import sys, django, pytest
+from django.conf import settings
+from django.utils.functional import SimpleLazyObject
+from ticketing import InvalidInputError, TicketBroker
+
+settings.configure(INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth"])
+django.setup()
+from django.contrib.auth.models import User
+
+greet = TicketBroker([sys.argv[1]]).lock("user/{user}", wait=0)(lambda user: None)
+for user in User(username="anna"), SimpleLazyObject(lambda: User(username="anna")):
+    with pytest.raises(InvalidInputError, match="contains the model User"):
+        greet(user)
+"""
+
+
+@pytest.mark.framework
+def test_model_of_django_is_refused_also_behind_a_proxy(threaded):
+    subprocess.run([sys.executable, "-c", WITH_DJANGO, threaded.address], check=True, timeout=60)
 
 
 @pytest.mark.parametrize("value", [UUID(int=7), [1, UUID(int=7)], HTTPStatus.OK, None], ids=range(4))
