@@ -122,3 +122,41 @@ async def test_leaving_the_block_in_an_async_test_closes_its_brokers():
             pass
     with pytest.raises(BrokerClosed):
         await broker.acquire("key", 0, 30, 0)
+
+
+WITH_WORKERS = """
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+
+import pytest
+from ticketing import TicketBroker
+
+def holder_seen_by(broker):
+    return (broker or TicketBroker.from_config()).inspect_sync("key").holders[0].token
+
+@pytest.fixture(scope="module")
+def lasting_pool():
+    with new_pool() as pool:
+        yield pool
+
+def new_pool():
+    return ProcessPoolExecutor(1, multiprocessing.get_context("forkserver"))
+
+if EARLY:
+    def test_that_starts_the_workers_without_a_node(lasting_pool):
+        lasting_pool.submit(int).result()
+
+@pytest.mark.parametrize("turn", ["first", "second"])
+def test_workers_reach_this_tests_node(ticketing_broker, lasting_pool, turn):
+    with ticketing_broker.lock("key") as ticket, TicketBroker.from_config() as own, new_pool() as pool:
+        # A worker's own call of `from_config` needs the environment of a test with a node.
+        for broker in [ticketing_broker, own] + [None] * (not EARLY):
+            for each in pool, lasting_pool:
+                assert each.submit(holder_seen_by, broker).result() == ticket.token
+"""
+
+
+@pytest.mark.parametrize("early", [False, True], ids=["started with a node", "started before"])
+def test_the_fixtures_reach_workers_that_outlive_a_test(tmp_path, early):
+    (tmp_path / "test_app.py").write_text(f"EARLY = {early}{WITH_WORKERS}")
+    assert f"\n{2 + early} passed" in run_pytest(tmp_path, "pytest_ticketing")
