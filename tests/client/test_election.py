@@ -184,9 +184,7 @@ def wrapping(wraps):
 
 
 @pytest.mark.parametrize("wraps", [False, True])
-async def test_a_lock_after_the_event_is_a_clean_stop_unless_the_work_wraps_its_refusal(
-    broker, clock, caplog, wraps
-):
+async def test_a_refused_lock_after_the_event_is_a_failure(broker, clock, caplog, wraps):
     def work(_ticket, stop):
         broker.drain_sync(60)
         assert stop.wait(60)
@@ -199,8 +197,33 @@ async def test_a_lock_after_the_event_is_a_clean_stop_unless_the_work_wraps_its_
     quoted = "no order" if wraps else "cannot acquire 'other'"
     with pytest.raises(BrokerClosed, match=quoted) as caught:
         await asyncio.to_thread(broker.lead_sync, "key", work)
-    assert (caught.value.__cause__ is not None) == wraps
+    assert isinstance(caught.value.__cause__, RuntimeError if wraps else BrokerClosed)
     assert quoted in caplog.text
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+async def test_a_refused_save_in_the_cleanup_of_an_ended_wait_is_a_failure(threaded, blocking):
+    async def work(_ticket):
+        try:
+            await broker.lock("order").acquire()
+        finally:
+            await broker.lock("progress").acquire()
+
+    def work_sync(_ticket, _stop):
+        try:
+            broker.lock("order").acquire_sync()
+        finally:
+            broker.lock("progress").acquire_sync()
+
+    async with TicketBroker([threaded.address]) as rival, rival.lock("order"):
+        broker = TicketBroker([threaded.address])
+        lead = asyncio.to_thread(broker.lead_sync, "key", work_sync) if blocking else broker.lead("key", work)
+        election = asyncio.create_task(lead)
+        await soon(lambda: threaded.locks.waiting(b"order"))
+        await broker.drain(60)
+    with pytest.raises(BrokerClosed) as caught:
+        await election
+    assert "cannot acquire 'progress'" in str(caught.value.__cause__)
 
 
 @pytest.mark.parametrize("wraps", [False, True])

@@ -169,23 +169,24 @@ async def test_a_helper_may_wrap_each_attempt_of_a_retry(node, broker, blocking,
     assert (await cause_after_a_drain(node, broker, election) is not None) == saves
 
 
-def test_an_error_that_a_clean_stop_excuses_is_printed_without_a_logger(node):
+def test_a_refused_last_save_is_printed_without_a_logger(node):
     program = f"""if True:
         from ticketing import BrokerClosed, TicketBroker
         broker = TicketBroker([{node.address!r}])
         def work(ticket, stop):
             broker.drain_sync(60)
+            stop.wait()
             broker.lock("progress").acquire_sync()
         try:
             broker.lead_sync("key", work)
         except BrokerClosed as closed:
-            assert closed.__cause__ is None
+            assert closed.__cause__ is not None
     """
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True
     )
     [warning] = done.stderr.splitlines()
-    assert warning.startswith("the work stopped while the broker was closing: cannot acquire 'progress'")
+    assert warning.startswith("the work failed while the broker was closing: cannot acquire 'progress'")
 
 
 @pytest.mark.costly
