@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"weak"
 
 	"ticketing"
 )
@@ -307,4 +308,16 @@ func TestNodeRefusesContradictoryOptions(t *testing.T) {
 			t.Errorf("%s: got %v", field, err)
 		}
 	}
+}
+
+func TestNodeADroppedTicketAndBrokerKeepTheirLock(t *testing.T) {
+	dropped, err := ticketing.FromConfig("")
+	must(t, err)
+	token := lock(t, dropped, t.Name(), ticketing.Lease(2*time.Second)).Token()
+	broker := weak.Make(dropped) // Only for closing it.
+	runtime.GC()
+	time.Sleep(2500 * time.Millisecond)
+	adopted, err := connect(t).Adopt(t.Context(), t.Name(), token)
+	must(t, err)
+	must(t, errors.Join(broker.Value().Close(), adopted.Release(t.Context())))
 }

@@ -22,7 +22,7 @@ import (
 // stop it returns nil. Returning the context's own error or cause is a clean stop. So is an error that wraps
 // either, or that of a lock call which the drain ended, but Lead logs those and quotes them in its error.
 //
-// A draining broker refuses new locks. If lead asks for one with another context than its own, and wraps the
+// A draining broker refuses new locks. If lead asks for one with another context than its own, and returns the
 // refusal, the work has failed to save its state. Fence the load and the save with the election's ticket instead. A new
 // lock has a higher token, with which a deposed program could overwrite its successor's state.
 //
@@ -48,9 +48,7 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 					return interrupted(work, "waiting for "+quoted(t.keys))
 				}
 				result := lead(work, t)
-				own, _ := result.(*Error)
-				refused := own != nil && errors.Is(own, ErrClosed)
-				if result != nil && !refused && !repeatsStop(result, work) {
+				if result != nil && !repeatsStop(result, work) {
 					failure = result
 				} else if result != nil && result != work.Err() && result != context.Cause(work) {
 					excused = result

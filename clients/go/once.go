@@ -95,7 +95,9 @@ func (b *Broker) insist(ctx context.Context, r request) (*Ticket, error) {
 		switch err := a.err; {
 		case a.value != nil:
 			return a.value, nil
-		case err == nil: // The context has ended.
+		case err == nil, ctx.Err() != nil && errors.Is(err, ErrClosed): // The context has ended.
+		case err.cutShort:
+			return nil, cutShortError()
 		case errors.Is(err, ErrClosed):
 			return nil, closedError()
 		case err.Unavailable, errors.Is(err, ErrBusy), err.Kind == ErrInsufficientLease:

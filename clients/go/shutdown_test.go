@@ -203,7 +203,7 @@ func TestNodeALeadersDrainWaitsForOtherTicketsAndKeepsItsLease(t *testing.T) {
 	expectFree(t, connect(t), t.Name())
 }
 
-func TestNodeARefusedLockIsAFailureOnlyIfTheLeaderWrapsIt(t *testing.T) {
+func TestNodeARefusedLockIsAFailureWhetherOrNotTheLeaderWrapsIt(t *testing.T) {
 	for _, wrapped := range []bool{false, true} {
 		broker := connect(t)
 		err := broker.Lead(t.Context(), t.Name(), func(context.Context, *ticketing.Ticket) error {
@@ -214,7 +214,7 @@ func TestNodeARefusedLockIsAFailureOnlyIfTheLeaderWrapsIt(t *testing.T) {
 			}
 			return err
 		})
-		if !errors.Is(err, ticketing.ErrClosed) || (errors.Unwrap(err) != nil) != wrapped {
+		if !errors.Is(err, ticketing.ErrClosed) || !errors.Is(errors.Unwrap(err), ticketing.ErrClosed) {
 			t.Errorf("wrapped: %v, but Lead returned %v", wrapped, err)
 		}
 	}
