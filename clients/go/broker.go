@@ -129,6 +129,9 @@ func start(access *access, options []BrokerOption) (*Broker, error) {
 	return b, nil
 }
 
+// Logger returns the logger of [WithLogger], so that an adapter can log where the broker does.
+func (b *Broker) Logger() *slog.Logger { return b.settings.logger }
+
 // systemRandom has no state of its own, which the clones of a machine's snapshot would share.
 func systemRandom() uint64 {
 	var bytes [8]byte

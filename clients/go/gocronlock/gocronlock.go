@@ -29,7 +29,7 @@ import (
 const MaxHold = 160 * time.Second
 
 // ErrElsewhere means that another scheduler has the run or is the leader. Any other error from Lock or IsLeader
-// may mean that no scheduler runs the job.
+// may mean that no scheduler runs the job, so they log it with the broker's logger.
 var ErrElsewhere = errors.New("gocronlock: another scheduler runs the job")
 
 // A run waits for its lock for as long as the hold, but within these limits. The lower one leaves time for a round
@@ -77,6 +77,14 @@ func (h holder) try(ctx context.Context, key string, began time.Time) (*ticketin
 		if sleep(ctx, retryPause); ctx.Err() != nil {
 			return nil, err
 		}
+	}
+}
+
+// warnOfSkip logs why a run is skipped, because gocron does not. Another scheduler's run and a shutdown need no warning.
+func (h holder) warnOfSkip(ctx context.Context, key string, err error) {
+	if err != nil && !errors.Is(err, ErrElsewhere) && !errors.Is(err, context.Canceled) {
+		h.broker.Logger().WarnContext(ctx, "gocronlock: skipping a run, which no scheduler may make; check the cluster, "+
+			"and start the job by hand if it cannot wait for its next run", "key", key, "reason", err)
 	}
 }
 
@@ -153,12 +161,27 @@ func (l *Locker) key(job string) string {
 // for as long as the hold, but for 1 s at least and 10 s at most. It then fails with ticketing.ErrUnavailable,
 // because a later grant could repeat a run that another scheduler has finished.
 func (l *Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
-	ticket, err := l.try(ctx, l.key(job), time.Now())
+	key := l.key(job)
+	ticket, err := l.try(ctx, key, time.Now())
+	if errors.Is(err, ErrElsewhere) {
+		l.warnOfOverrun(ctx, key)
+	}
 	if err != nil {
+		l.warnOfSkip(ctx, key, err)
 		return nil, err
 	}
 	l.running.Store(job, ticket)
 	return &run{l, job, ticket, time.Now()}, nil
+}
+
+// warnOfOverrun logs a holder that is older than the hold. It belongs to an earlier run, so no scheduler makes this one.
+func (l *Locker) warnOfOverrun(ctx context.Context, key string) {
+	ctx, cancel := context.WithTimeout(ctx, patienceMin)
+	defer cancel()
+	if state, err := l.broker.Inspect(ctx, key); err == nil && len(state.Holders) > 0 && state.Holders[0].Held > l.hold {
+		l.broker.Logger().WarnContext(ctx, "gocronlock: skipping a run, because an earlier run still holds the key; "+
+			"check whether that run hangs", "key", key, "holder", state.Holders[0].Name, "held", state.Holders[0].Held)
+	}
 }
 
 // Ticket returns the ticket of a job that is running in this scheduler, and otherwise nil. gocron cannot stop a
@@ -223,6 +246,7 @@ func (e *Elector) IsLeader(ctx context.Context) (err error) {
 	if err == nil {
 		e.lastRun = time.Now()
 	}
+	e.warnOfSkip(ctx, e.key, err)
 	return err
 }
 

@@ -3,7 +3,9 @@ package gocronlock_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -270,6 +272,31 @@ func TestARunAsksAgainDuringAnOutageButNotBeyondItsHold(t *testing.T) {
 		time.Since(began) < 2*time.Second || tries.Load() < 2 {
 		t.Errorf("got %v after %v and %d tries", err, time.Since(began), tries.Load())
 	}
+}
+
+func TestOnlyARunThatNoSchedulerMakesIsLogged(t *testing.T) {
+	t.Setenv("TICKETING_TEST_CONFIG", "") // The test stops its node.
+	node, log := ticketingtest.Start(t), must(os.Create(filepath.Join(t.TempDir(), "log")))
+	defer log.Close()
+	broker := node.NewBroker(t, ticketing.WithLogger(slog.New(slog.NewTextHandler(log, nil))))
+	expect := func(text string, want int) {
+		t.Helper()
+		if logged := string(must(os.ReadFile(log.Name()))); strings.Count(logged, text) != want {
+			t.Errorf("want %q %d times in %q", text, want, logged)
+		}
+	}
+	long, short := must(gocronlock.NewLocker(broker, "", time.Minute)), must(gocronlock.NewLocker(broker, "", time.Millisecond))
+	must(long.Lock(t.Context(), job))
+	long.Lock(t.Context(), job)
+	expect("skipping a run", 0)
+	time.Sleep(20 * time.Millisecond)
+	short.Lock(t.Context(), job)
+	expect("an earlier run still holds the key", 1)
+	must(0, long.Ticket(job).Release(t.Context()))
+	node.Stop(t)
+	short.Lock(t.Context(), job)
+	must(gocronlock.NewElector(broker, "leader", time.Millisecond)).IsLeader(t.Context())
+	expect("which no scheduler may make", 2)
 }
 
 func TestALeaderThatLostItsLeaseStopsRunningJobs(t *testing.T) {
