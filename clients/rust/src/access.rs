@@ -6,7 +6,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::arguments;
 use crate::config::{Connection, Source};
-use crate::core::{KnownAddresses, Target};
+use crate::core::{Identity, Target};
 use crate::error::TicketError;
 use crate::tls::{Connector, Tls};
 
@@ -52,27 +52,20 @@ impl Access {
     }
 
     /// Reads the configuration again, and returns the target if it has changed. A file changes nothing if it is
-    /// invalid, or if its addresses are neither the present ones nor `known`.
-    pub(crate) fn reload(&self, known: &KnownAddresses) -> Option<Target> {
+    /// invalid, or if it may belong to another cluster.
+    pub(crate) fn reload(&self, identity: &Identity) -> Option<Target> {
         let mut state = self.state();
         state.source.as_ref().filter(|source| source.can_be_read_again())?;
         let before = state.target.clone();
-        let is_known = |address: &String| before.addresses.contains(address) || known.contains(address);
         let problem = match state.read() {
-            Ok((addresses, _)) if !addresses.iter().any(is_known) => {
-                state.foreign = true;
-                format!(
-                    "the configuration now lists {}, and none of these is a known address of this cluster; restart \
-                     the program to move it to another cluster",
-                    addresses.join(", ")
-                )
+            Ok((addresses, found)) => {
+                let foreign = identity.target_problem(&before, &addresses, found.cluster_id.as_deref());
+                state.foreign = foreign.is_some();
+                foreign.or_else(|| state.apply(addresses, found, false).err().map(|error| error.to_string()))
             }
-            read => {
-                state.foreign &= read.is_err();
-                let applied = read.and_then(|(addresses, found)| state.apply(addresses, found, false));
-                applied.err().map(|error| error.to_string()).unwrap_or_default()
-            }
-        };
+            Err(error) => Some(error.to_string()),
+        }
+        .unwrap_or_default();
         if !problem.is_empty() && problem != state.problem {
             if state.foreign {
                 log!(Error, "{KEEPING}: {problem}");
@@ -82,7 +75,7 @@ impl Access {
         }
         state.problem = problem;
         (state.target != before).then(|| {
-            log!(Info, "using the changed addresses or client token from the configuration");
+            log!(Info, "using the changed addresses, cluster ID or client token from the configuration");
             state.target.clone()
         })
     }
@@ -114,7 +107,8 @@ impl State {
             self.mode = mode;
         }
         let token = arguments::client_token(&found.token.unwrap_or_default());
-        self.target = Target { addresses, token, verified: self.tls.as_ref().is_some_and(|tls| tls.verified) };
+        let verified = self.tls.as_ref().is_some_and(|tls| tls.verified);
+        self.target = Target { addresses, cluster_id: found.cluster_id, token, verified };
         Ok(())
     }
 }

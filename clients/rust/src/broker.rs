@@ -412,8 +412,10 @@ impl TicketBrokerBuilder {
     ///
     /// The broker reads the file again before each connection attempt, so a rotated client token, a new CA or new
     /// addresses need no restart. It ignores an invalid file, and a change to a TLS mode that verifies nothing. It
-    /// also ignores a file that lists no known address of its cluster, and logs an error, because that file may
-    /// describe another cluster.
+    /// also ignores a file that belongs to another cluster, and logs an error.
+    ///
+    /// The broker uses only nodes of the cluster that the file's `cluster_id` names. If the file has none, or if the
+    /// addresses come from elsewhere, the broker stays with the cluster that it reaches first.
     #[must_use]
     pub fn find_config(self) -> Self {
         self.source(Source::here(None))

@@ -9,23 +9,28 @@ use toml::{Table, Value};
 use crate::address::{self, is_padding};
 use crate::arguments::without_secrets;
 use crate::error::TicketError;
+use crate::protocol::fields::is_cluster_id;
 use crate::tls::{Tls, TlsMode};
 
 const FILE: &str = "client.toml";
-const KEYS: [&str; 4] = ["addrs", "token", "token_file", "tls"];
+const KEYS: [&str; 5] = ["addrs", "token", "token_file", "tls", "cluster_id"];
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Connection settings from one or more sources. This has no `Debug`, because the client token is a secret.
 #[derive(Clone, Default)]
 pub(crate) struct Connection {
     pub(crate) addrs: Option<Vec<String>>,
+    /// Describes `addrs`, so both come from one source.
+    pub(crate) cluster_id: Option<String>,
     pub(crate) token: Option<String>,
     pub(crate) tls: Option<Tls>,
 }
 
 impl Connection {
     fn or(self, other: Self) -> Self {
-        Self { addrs: self.addrs.or(other.addrs), token: self.token.or(other.token), tls: self.tls.or(other.tls) }
+        let (addrs, cluster_id) =
+            if self.addrs.is_some() { (self.addrs, self.cluster_id) } else { (other.addrs, other.cluster_id) };
+        Self { addrs, cluster_id, token: self.token.or(other.token), tls: self.tls.or(other.tls) }
     }
 }
 
@@ -45,7 +50,13 @@ impl Source {
         let names =
             ["TICKETING_CONFIG", "TICKETING_ADDRS", "TICKETING_TOKEN", "TICKETING_TLS", "XDG_CONFIG_HOME", "HOME"];
         let environment = names.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
-        Self::new(path, std::env::current_dir().unwrap_or_default(), environment)
+        // A name that is not UTF-8 must not count as unset, because the search would then find another file.
+        let variable = std::env::var_os("TICKETING_CONFIG").filter(|name| name.to_str().is_none());
+        Self::new(
+            path.or(variable.as_ref().map(Path::new)),
+            std::env::current_dir().unwrap_or_default(),
+            environment,
+        )
     }
 
     /// This file or directory, which no variable overrides.
@@ -60,7 +71,10 @@ impl Source {
         environment: impl Iterator<Item = (&'static str, String)>,
     ) -> Self {
         let environment: HashMap<_, _> = environment.filter(|(_, value)| !value.trim().is_empty()).collect();
-        let named = path.or(environment.get("TICKETING_CONFIG").map(Path::new)).map(|path| directory.join(path));
+        let named = path.or(environment.get("TICKETING_CONFIG").map(Path::new));
+        // An empty path, as from an unset variable, must not select the working directory's cluster.
+        let named =
+            named.map(|path| if path.as_os_str().is_empty() { PathBuf::new() } else { directory.join(path) });
         let file = named.map(|path| if path.is_dir() { path.join(FILE) } else { path });
         let mut source = Self { directory, environment, file, read_a_pipe: false };
         source.file = source.file.take().or_else(|| source.search_path().into_iter().find(|path| path.is_file()));
@@ -95,6 +109,7 @@ impl Source {
     fn with_environment(&self, given: Connection) -> Connection {
         given.or(Connection {
             addrs: self.environment.get("TICKETING_ADDRS").map(|list| vec![list.clone()]),
+            cluster_id: None,
             token: self.environment.get("TICKETING_TOKEN").cloned(),
             tls: self.environment.get("TICKETING_TLS").map(|text| tls_mode(text, &self.directory)),
         })
@@ -119,6 +134,9 @@ impl Source {
     }
 
     fn read_file(&mut self, file: &Path) -> Result<Connection, String> {
+        if file.as_os_str().is_empty() {
+            return Err("the path is empty".to_owned());
+        }
         let content = self.read_text(file)?;
         let table: Table = content.parse().map_err(|error| toml_problem(&content, &error))?;
         if let Some(key) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
@@ -153,7 +171,14 @@ impl Source {
             "" => return Err("tls is empty; use \"off\", \"system-roots\" or the path of the CA file".to_owned()),
             mode => tls_mode(mode, folder),
         };
-        Ok(Connection { addrs: Some(addrs), token: Some(token), tls: Some(tls) })
+        let cluster_id = match table.get("cluster_id") {
+            None => None,
+            Some(Value::String(id)) if is_cluster_id(id) => Some(id.clone()),
+            Some(_) => {
+                return Err("cluster_id must be 12 lower-case hex digits in quotes, as in node.toml".to_owned());
+            }
+        };
+        Ok(Connection { addrs: Some(addrs), cluster_id, token: Some(token), tls: Some(tls) })
     }
 
     /// Reads UTF-8 text with any line endings.
@@ -260,6 +285,7 @@ mod tests {
                         None => tls_mode(case["tls"].as_str().unwrap(), &root),
                     };
                     case["addrs"] == serde_json::json!(target.addresses)
+                        && case["cluster_id"].as_str().filter(|id| !id.is_empty()) == target.cluster_id.as_deref()
                         && case["token"] == target.token
                         && source.read(Connection::default()).unwrap().tls == Some(tls)
                 }
@@ -286,6 +312,9 @@ mod tests {
             ("addrs = ['a']\ntoken = 's3cret'\ntoken_file = 't'", "cannot be combined"),
             ("addrs = ['a']\ntls = false", "tls must be text"),
             ("addrs = ['a:0']", "port"),
+            ("addrs = ['a']\ncluster_id = 's3cret'", "cluster_id must be 12"),
+            ("addrs = ['a']\ncluster_id = ''", "cluster_id must be 12"),
+            ("addrs = ['a']\ncluster_id = 123456789012", "cluster_id must be 12"),
             (&format!("addrs = 'a'\ntoken_file = '{secret}'"), "Abcd...(hidden)"),
             (&format!("addrs = 'a'\ntls = '{secret}'"), "Abcd...(hidden)"),
             ("addrs = []", "at least one"),
@@ -311,11 +340,11 @@ mod tests {
             |addrs: &str| std::fs::write(&file, format!("addrs = '{addrs}'\ntoken = 'of {addrs}'")).unwrap();
         write("a:1");
         let access = crate::access::Access::new(Connection::default(), Some(Source::only(&file))).unwrap();
-        let mut known = crate::core::KnownAddresses::default();
-        known.add("announced:1");
+        let mut identity = crate::core::Identity::default();
+        identity.learn("announced:1");
         for (addrs, followed) in [("b:1", "a:1"), ("a:1,b:1", "a:1,b:1"), ("announced:1", "announced:1")] {
             write(addrs);
-            access.reload(&known);
+            access.reload(&identity);
             let target = access.target();
             assert_eq!(
                 (target.addresses.join(","), target.token),
@@ -323,6 +352,27 @@ mod tests {
             );
         }
         std::fs::remove_file(file).unwrap();
+    }
+
+    #[test]
+    fn the_cluster_id_counts_only_with_the_addresses_of_its_file() {
+        let files = [(FILE, "addrs = 'a'\ncluster_id = '0123456789ab'")];
+        let with_token = read("id", &files, &[("TICKETING_TOKEN", "own")]).unwrap();
+        assert_eq!(with_token.cluster_id.as_deref(), Some("0123456789ab"));
+        assert_eq!(read("id", &files, &[("TICKETING_ADDRS", "a")]).unwrap().cluster_id, None);
+    }
+
+    #[test]
+    fn a_name_for_nothing_never_selects_another_file() {
+        let files = [(FILE, "addrs = 'a'"), ("empty/other", "")];
+        for name in ["clinet.toml", "missing/client.toml", "empty"] {
+            for addrs in ["", "b"] {
+                let error = read("typo", &files, &[("TICKETING_CONFIG", name), ("TICKETING_ADDRS", addrs)]).err();
+                assert!(error.is_some_and(|error| error.contains(name)), "{name}");
+            }
+        }
+        let mut empty = Source::new(Some(Path::new("")), std::env::temp_dir(), std::iter::empty());
+        assert!(empty.read(Connection::default()).is_err_and(|error| error.to_string().contains("path is empty")));
     }
 
     #[test]

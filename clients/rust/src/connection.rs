@@ -29,7 +29,7 @@ pub(crate) async fn run(guard: TaskGuard, address: String, wake: Arc<Notify>) {
     let (shared, id) = (&guard.shared, guard.id);
     let Ok((host, port)) = split_address(&address) else { return };
     while shared.with(|core| core.pool.is_wanted(id)) {
-        if let Some(changed) = shared.access.reload(&shared.with(|core| core.pool.known.clone())) {
+        if let Some(changed) = shared.access.reload(&shared.with(|core| core.pool.identity.clone())) {
             shared.with(|core| core.reconfigure(changed, shared.clock.now()));
         }
         let dial_began = shared.clock.now();

@@ -128,7 +128,7 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// The addresses speak another protocol or announce an invalid domain.
+    /// The addresses speak another protocol, belong to another cluster or announce an invalid domain.
     #[error("{detail}")]
     Protocol {
         /// A one-line description.

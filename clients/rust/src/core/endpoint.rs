@@ -12,7 +12,7 @@ use crate::random::Random;
 pub(super) struct Endpoint {
     pub(super) id: ConnectionId,
     pub(super) address: String,
-    /// False for an address learned from a leader hint.
+    /// False for an address learned from a leader hint or a list of members.
     pub(super) configured: bool,
     /// The node that the latest session reached. Behind a load balancer it differs from `address`.
     pub(super) node: Option<String>,

@@ -11,7 +11,7 @@ use super::checks::CHECK_TIMEOUT;
 use super::domain::{Domains, Verdict};
 use super::endpoint::Endpoint;
 use super::handover::Handover;
-use super::known::KnownAddresses;
+use super::identity::{Identity, Target};
 use super::leader::{LeaderTracker, Sessions};
 use super::redial::RedialTimer;
 use super::requests::RETRY_TIMEOUT;
@@ -21,23 +21,15 @@ use crate::address::is_loopback;
 use crate::clock::{NEVER, Nanos, SECOND};
 use crate::random::Random;
 
-/// Limit on connections to addresses learned from leader hints.
+/// Limit on connections to addresses learned from leader hints. Members do not count, because their list has a limit.
 const HINTED_MAX: usize = 8;
-/// A hinted address is dropped after this many consecutive failures, unless it is the current leader.
+/// A hinted address is dropped after this many consecutive failures, unless it is the current leader's, or a
+/// member's while the leader is missing.
 const HINTED_FAILURES_MAX: u32 = 5;
 /// The longest time for which a try-acquire waits for a connection to the leader.
 const SEARCH: Nanos = 3 * SECOND;
 /// Limit on replaced sessions that stay open for their waiters.
 const REPLACED_MAX: usize = 16;
-
-/// The settings that a changed `client.toml` replaces. This has no `Debug`, because the client token is a secret.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) addresses: Vec<String>,
-    pub(crate) token: String,
-    /// Whether TLS verifies server names.
-    pub(crate) verified: bool,
-}
 
 /// A broker's options.
 pub(crate) struct Settings {
@@ -67,7 +59,7 @@ pub(super) enum PoolEvent {
 pub(crate) struct Pool {
     pub(crate) settings: Settings,
     pub(crate) domains: Domains,
-    pub(crate) known: KnownAddresses,
+    pub(crate) identity: Identity,
     /// The broker accepts no new requests and dials no new addresses.
     pub(crate) closing: bool,
     /// The broker grants no new tickets, and closes at this time or when the last one ends.
@@ -96,9 +88,9 @@ pub(crate) struct Pool {
 impl Pool {
     pub(super) fn new(settings: Settings, random: Random) -> Self {
         Self {
+            identity: Identity::new(&settings.target),
             settings,
             domains: Domains::default(),
-            known: KnownAddresses::default(),
             closing: false,
             draining: None,
             connections: Vec::new(),
@@ -243,17 +235,22 @@ impl Pool {
         self.connections.iter().filter(|one| one.configured && !one.retired)
     }
 
-    /// Uses new settings for later dials. Open sessions stay open.
+    /// Uses new settings for later dials. Open sessions stay open, unless the cluster ID has changed.
     pub(super) fn reconfigure(&mut self, target: Target) {
-        let new_token = target.token != self.settings.target.token;
-        self.settings.target.addresses.iter().for_each(|address| self.known.add(address));
+        let before = &self.settings.target;
+        let ends_refusals = target.token != before.token || target.cluster_id != before.cluster_id;
+        self.identity.accept_target(before, &target);
         self.settings.target = target;
         if !self.is_running() {
             return;
         }
+        let foreign = self.sessions.iter().filter(|(_, one)| self.identity.conflict(one.cluster_id()).is_some());
+        for id in foreign.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close_session(id, CloseKind::Io, "the configuration now names another cluster");
+        }
         for one in &mut self.connections {
             one.retired |= one.configured && !self.settings.target.addresses.contains(&one.address);
-            if new_token {
+            if ends_refusals {
                 (one.refusal, one.urgent) = (None, true);
             }
             self.events.push_back(PoolEvent::Wake(one.wake.clone()));
@@ -280,26 +277,46 @@ impl Pool {
         self.connections.insert(at, connection);
     }
 
-    /// Dials a hinted address if TLS will verify it, or if the hint leads from one loopback address to another.
-    fn dial_hinted(&mut self, source: SessionId, address: &str) {
-        let local =
-            is_loopback(address) && self.sessions.get(&source).is_some_and(|one| is_loopback(&one.address));
-        if !(self.settings.target.verified || local)
-            || self.closing
-            || self.connections.iter().any(|one| one.address == address)
-        {
-            return;
+    /// Whether an address that a session has named is safe to dial: TLS will verify it, or it leads from one loopback
+    /// address to another.
+    fn may_dial(&self, source: &Session, address: &str) -> bool {
+        self.settings.target.verified || (is_loopback(address) && is_loopback(&source.address))
+    }
+
+    /// Dials an address that a node has named, unless it has a connection. Returns whether it did.
+    fn dial_hinted(&mut self, address: &str) -> bool {
+        if self.closing || self.connections.iter().any(|one| one.address == address) {
+            return false;
         }
-        let oldest = self.connections.partition_point(|connection| connection.configured);
-        if self.connections.len() - oldest >= HINTED_MAX {
+        let counts = |one: &Endpoint| !one.configured && !self.identity.members.contains(&one.address);
+        if self.connections.iter().filter(|one| counts(one)).count() >= HINTED_MAX
+            && let Some(oldest) = self.connections.iter().position(counts)
+        {
             let evicted = self.connections.remove(oldest);
             self.events.push_back(PoolEvent::Wake(evicted.wake));
             if let Some(session) = evicted.session {
                 self.close_session(session, CloseKind::Closed, "evicted for a newer leader hint");
             }
         }
-        log!(Info, "connecting to the leader at {address}, which is not a configured address");
         self.dial(address.to_owned(), false);
+        true
+    }
+
+    /// Replaces the list of members by this session's, if it has one.
+    fn keep_members(&mut self, id: SessionId) {
+        let Some(session) = self.sessions.get(&id).filter(|one| !one.members.is_empty()) else { return };
+        session.members.iter().for_each(|address| self.identity.learn(address));
+        self.identity.members =
+            session.members.iter().filter(|one| self.may_dial(session, one)).cloned().collect();
+    }
+
+    /// Dials the members after a search for the leader has failed, so a load balancer that works stays in use.
+    fn dial_members(&mut self) {
+        for address in self.identity.members.clone() {
+            if !self.sessions.values().any(|one| one.open && one.node() == address) && self.dial_hinted(&address) {
+                log!(Info, "looking for the leader at {address}, which is a member but not a configured address");
+            }
+        }
     }
 
     /// Whether a connection should keep waiting out its back-off.
@@ -328,6 +345,7 @@ impl Pool {
         now: Nanos,
     ) -> Option<Nanos> {
         self.connections.retain(|one| one.id != id || !one.retired);
+        let needs_members = self.is_disconnected();
         let connection = find(&mut self.connections, id)?;
         connection.last_error = error.or(connection.last_error.take());
         let delay = connection.back_off(self.settings.backoff, &mut self.random, now);
@@ -336,6 +354,7 @@ impl Pool {
         if !connection.configured
             && connection.failures >= HINTED_FAILURES_MAX
             && self.leader.address() != Some(&connection.address)
+            && !(needs_members && self.identity.members.contains(&connection.address))
         {
             self.connections.retain(|connection| connection.id != id);
             return None;
@@ -491,7 +510,18 @@ impl Pool {
 
     pub(super) fn on_status(&mut self, id: SessionId, event: StatusEvent, now: Nanos) {
         match event {
+            StatusEvent::Banner => {
+                self.refuse_if_foreign(id);
+                return;
+            }
             StatusEvent::Ready => self.on_ready(id, now),
+            // `update_routes` takes the leader's list. A follower's may be outdated.
+            StatusEvent::Members => {
+                let domain = self.sessions.get(&id).and_then(|one| one.domain.as_ref());
+                if self.leader_session().is_none() && domain.is_some() && !self.domains.is_superseded(domain) {
+                    self.keep_members(id);
+                }
+            }
             StatusEvent::LeaderHint(address) => {
                 // A node sends a hint only after an election, so even the former leader is worth a fast search.
                 self.redial = RedialTimer::default();
@@ -569,6 +599,9 @@ impl Pool {
         {
             self.events.push_back(PoolEvent::Unavailable);
         }
+        if self.is_disconnected() && self.is_running() {
+            self.dial_members();
+        }
         if ready {
             self.redial = RedialTimer::default();
         } else if self.indirect_sessions().next().is_none() {
@@ -611,20 +644,48 @@ impl Pool {
 
     fn update_routes(&mut self) {
         self.leader.update(&self.sessions, &self.domains);
+        if let Some(leader) = self.leader_session() {
+            self.keep_members(leader);
+        }
         self.events.push_back(PoolEvent::RoutesChanged);
     }
 
+    /// Closes a session whose banner names another cluster. Returns whether it did.
+    fn refuse_if_foreign(&mut self, id: SessionId) -> bool {
+        let Some(session) = self.sessions.get(&id) else { return false };
+        let connected = self.sessions.iter().any(|(other, one)| *other != id && one.open);
+        let latest_token = session.uses_token(&self.settings.target.token);
+        let Some(problem) = self.identity.node_problem(session.cluster_id(), latest_token, connected) else {
+            return false;
+        };
+        self.fail_dial(id, CloseKind::Foreign, &problem);
+        true
+    }
+
+    /// Closes a session as if it had never opened.
+    fn fail_dial(&mut self, id: SessionId, kind: CloseKind, detail: &str) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.opened = None;
+        }
+        self.close_session(id, kind, detail);
+    }
+
     fn on_ready(&mut self, id: SessionId, now: Nanos) {
-        let Some(session) = self.sessions.get_mut(&id) else { return };
+        // Another handshake may have settled the cluster ID since this banner arrived.
+        if self.refuse_if_foreign(id) {
+            return;
+        }
+        let Some(session) = self.sessions.get(&id) else { return };
         let Some(connection) = find(&mut self.connections, session.connection) else { return };
         if !connection.configured
             && !self.settings.target.verified
             && session.domain.as_ref() != self.domains.current()
+            && !self.identity.confirms(session.cluster_id())
         {
-            // Behind an SSH tunnel, the hinted local port may belong to another cluster. Count this as a failed dial.
-            session.opened = None;
-            return self.close_session(id, CloseKind::Io, "the hinted address belongs to another cluster");
+            // Behind an SSH tunnel, the hinted local port may belong to another cluster.
+            return self.fail_dial(id, CloseKind::Io, "the hinted address belongs to another cluster");
         }
+        self.identity.accept_node(session.cluster_id(), session.uses_token(&self.settings.target.token));
         log!(
             Debug,
             "{}: session open, leader {}",
@@ -634,7 +695,7 @@ impl Pool {
         self.events.push_back(PoolEvent::SessionOpened(session.address.clone()));
         connection.attempted = true;
         connection.node = Some(session.node().to_owned());
-        self.known.add(session.node());
+        self.identity.learn(session.node());
         connection.refusal = None;
         self.refusal = None;
         // A banner's domain counts only once its node names a serving leader.
@@ -648,13 +709,16 @@ impl Pool {
             return;
         }
         if self.leader.address() != Some(address) {
-            self.known.add(address);
+            self.identity.learn(address);
             self.connections
                 .iter_mut()
                 .for_each(|one| one.urgent |= one.session.is_none() && one.node() == address);
         }
-        if !self.leader.hint(&mut self.sessions, &self.domains, id, address, now) {
-            self.dial_hinted(id, address);
+        if !self.leader.hint(&mut self.sessions, &self.domains, id, address, now)
+            && self.sessions.get(&id).is_some_and(|source| self.may_dial(source, address))
+            && self.dial_hinted(address)
+        {
+            log!(Info, "connecting to the leader at {address}, which is not a configured address");
         }
         // The hint may have shortened the deadlines of other sessions.
         self.events.extend(self.connections.iter().map(|connection| PoolEvent::Wake(connection.wake.clone())));
@@ -674,7 +738,7 @@ impl Pool {
                 false
             }
             Verdict::Refused(reason) => {
-                self.close_session(id, CloseKind::Domain, &reason);
+                self.close_session(id, CloseKind::Foreign, &reason);
                 false
             }
             Verdict::Newer => {

@@ -69,8 +69,8 @@ pub(crate) enum CloseKind {
     Protocol,
     /// The node lacks a feature that this library needs.
     TooOld,
-    /// The server announced a domain that this client must not follow. The detail says what to do.
-    Domain,
+    /// The server belongs to a cluster or a domain that this client must not follow. The detail says what to do.
+    Foreign,
     /// Certificate verification failed.
     Tls,
     /// The connection broke, a deadline passed, or the server closed the session.
@@ -86,6 +86,6 @@ pub(crate) enum CloseKind {
 impl CloseKind {
     /// Whether another attempt cannot help.
     pub(crate) fn is_permanent(self) -> bool {
-        matches!(self, Self::Auth | Self::Protocol | Self::TooOld | Self::Domain | Self::Tls)
+        matches!(self, Self::Auth | Self::Protocol | Self::TooOld | Self::Foreign | Self::Tls)
     }
 }

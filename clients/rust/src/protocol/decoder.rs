@@ -4,11 +4,11 @@
 //! the input is split. The decoder buffers at most one partial frame plus the latest input.
 
 use super::fields::{
-    ADDRESS_BYTES_MAX, KEY_LINE_MAX, MASK_DIGITS_MAX, REASON_BYTES_MAX, STATE_BYTES_MAX, TOKEN_END,
-    address_problem, escaped, key_problem,
+    ADDRESS_BYTES_MAX, KEY_LINE_MAX, MASK_DIGITS_MAX, MEMBERS_LINE_MAX, MEMBERS_MAX, REASON_BYTES_MAX,
+    STATE_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
 };
 use super::frames::{
-    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, LEADER, MOVED, NEWLINE, NOT_HELD,
+    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, LEADER, MEMBERS, MOVED, NEWLINE, NOT_HELD,
     NOT_LEADING, PERMIT, PERMITS, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
 };
 use super::slots::Slots;
@@ -30,6 +30,8 @@ pub(crate) enum Reply<'a> {
     Leader(&'a str),
     /// `M`: a leader hint that closes the session.
     Moved(&'a str),
+    /// `O`: the members' client addresses, separated by single spaces.
+    Members(&'a str),
     /// `E`: an error that closes the session.
     Error(&'a str),
 }
@@ -116,6 +118,7 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
         CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | QUEUE_FULL | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED
         | DENIED => Some((9, KEY_LINE_MAX)),
         LEADER | MOVED => Some((1, ADDRESS_BYTES_MAX)),
+        MEMBERS => Some((1, MEMBERS_LINE_MAX - 2)),
         ERROR => Some((1, REASON_BYTES_MAX)),
         _ => None,
     }
@@ -198,6 +201,16 @@ fn read_text(opcode: u8, text: &[u8]) -> Result<Reply<'_>, Malformed> {
             return Err(Malformed(format!("invalid error reason '{}'", escaped(text))));
         }
         return Ok(Reply::Error(as_text));
+    }
+    if opcode == MEMBERS {
+        let mut addresses = text.split(|byte| *byte == b' ');
+        if addresses.clone().count() > MEMBERS_MAX {
+            return Err(Malformed(format!("the list of members has more than {MEMBERS_MAX} addresses")));
+        }
+        return match addresses.find_map(address_problem) {
+            Some(problem) => Err(Malformed(format!("invalid list of members: {problem}"))),
+            None => Ok(Reply::Members(as_text)),
+        };
     }
     if let Some(problem) = address_problem(text) {
         return Err(Malformed(problem.to_owned()));

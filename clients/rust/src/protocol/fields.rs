@@ -27,6 +27,9 @@ pub(crate) const KEY_LINE_MAX: usize = 192;
 /// Limit on the client description in `H`.
 pub(crate) const HELLO_BYTES_MAX: usize = 64;
 pub(crate) const ADDRESS_BYTES_MAX: usize = 120;
+pub(crate) const MEMBERS_MAX: usize = 15;
+/// The reply `O`, its opcode and newline included.
+pub(crate) const MEMBERS_LINE_MAX: usize = 2048;
 pub(crate) const REASON_BYTES_MAX: usize = 64;
 /// A line of the handshake, its newline included.
 pub(crate) const LINE_BYTES_MAX: usize = 256;
@@ -82,6 +85,15 @@ pub(crate) fn address_problem(address: &[u8]) -> Option<&'static str> {
         None => !host.contains(&b':') && !host.contains(&b']'),
     };
     if well_formed { None } else { Some("an IPv6 address is written [host]:port") }
+}
+
+pub(crate) fn is_cluster_id(text: &str) -> bool {
+    is_hex(text, 12)
+}
+
+/// Whether `text` has this many lower-case hex digits, and nothing else.
+pub(super) fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 fn parse_port(digits: &[u8]) -> Option<u16> {

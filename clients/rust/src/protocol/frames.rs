@@ -20,6 +20,8 @@ pub(crate) const AT_ONCE: u64 = u64::MAX;
 pub(crate) const HELLO: u8 = b'H';
 /// Asks for `QUEUE_FULL` where it applies, instead of `TIMEOUT`.
 pub(crate) const READS_QUEUE_FULL: &[u8] = b"F\n";
+/// Asks for `MEMBERS`, now and after each change.
+pub(crate) const READS_MEMBERS: &[u8] = b"O\n";
 
 /// Server to client.
 pub(crate) const GRANTED: u8 = b'G';
@@ -42,6 +44,7 @@ pub(crate) const EXTENDED: u8 = b'X';
 pub(crate) const STATE: u8 = b'S';
 pub(crate) const LEADER: u8 = b'L';
 pub(crate) const MOVED: u8 = b'M';
+pub(crate) const MEMBERS: u8 = b'O';
 pub(crate) const ERROR: u8 = b'E';
 
 /// Terminates text. On its own it is a keep-alive, in either direction.

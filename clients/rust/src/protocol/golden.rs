@@ -75,6 +75,7 @@ fn fields_of(reply: Reply<'_>) -> Value {
             "opcode": char::from(opcode).to_string(), "token": number.to_string(), "key": shown(key)}),
         Reply::Leader(text) => serde_json::json!({"opcode": "L", "text": text}),
         Reply::Moved(text) => serde_json::json!({"opcode": "M", "text": text}),
+        Reply::Members(text) => serde_json::json!({"opcode": "O", "text": text}),
         Reply::Error(text) => serde_json::json!({"opcode": "E", "text": text}),
     }
 }
@@ -164,6 +165,8 @@ fn banners_are_read_or_refused() {
         assert_eq!(fields["standalone"], banner.standalone, "{case}");
         assert_eq!(fields["domain"].as_str(), banner.domain.as_deref(), "{case}");
         assert_eq!(fields["node_address"].as_str(), banner.node_address.as_deref(), "{case}");
+        let cluster_id = fields["cluster_id"].as_str().filter(|id| !id.is_empty());
+        assert_eq!(cluster_id, banner.cluster_id.as_deref(), "{case}");
         assert_eq!(fields["nonce"], banner.nonce, "{case}");
         let first_token = fields["first_token"].as_str().map_or(0, |digits| digits.parse().unwrap());
         assert_eq!(banner.first_token, first_token, "{case}");

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest as _, Sha256};
 
-use super::fields::{LINE_BYTES_MAX, TOKEN_END, address_problem, escaped};
+use super::fields::{LINE_BYTES_MAX, TOKEN_END, address_problem, escaped, is_cluster_id, is_hex};
 use super::frames::{ERROR_REASONS, NEWLINE};
 
 /// A shorter nonce could repeat, which would allow a replay.
@@ -15,7 +15,7 @@ const NONCE_CHARS_MIN: usize = 16;
 /// The features that this library needs. `design/wire-protocol.md` describes them.
 const FEATURES: [&str; 7] = ["x", "w", "r", "i", "m", "f", "c"];
 
-/// The server's opening line, `TICKETING/1+x+w+r+i+m+f+c+d=<domain>+n=<address> <nonce>`.
+/// The server's opening line, `TICKETING/1+x+w+r+i+m+f+c+d=<domain>+n=<address>+u=<cluster ID> <nonce>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Banner {
     /// Visible ASCII, at least 16 characters.
@@ -32,12 +32,13 @@ pub(crate) struct Banner {
     pub(crate) first_token: u64,
     /// This node's client address as the cluster names it in `L`.
     pub(crate) node_address: Option<String>,
+    pub(crate) cluster_id: Option<String>,
 }
 
 /// Parses a domain's canonical text into its first token and id.
 pub(crate) fn parse_domain(text: &str) -> Option<(u64, u64)> {
     let (digits, hex) = text.split_once('.')?;
-    if hex.len() != 16 || !hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+    if !is_hex(hex, 16) {
         return None;
     }
     if digits.is_empty()
@@ -54,7 +55,7 @@ pub(crate) fn parse_domain(text: &str) -> Option<(u64, u64)> {
 /// Parses a banner without its newline.
 ///
 /// Everything after the first space is the nonce. Unknown fields are ignored for forward compatibility. An invalid
-/// known field is an error, because the domain and address decide which node the client uses.
+/// known field is an error, because the domain, address and ID decide which node the client uses.
 pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
     let space = line.iter().position(|&byte| byte == b' ').unwrap_or(line.len());
     let (head, nonce) = (&line[..space], line.get(space + 1..).unwrap_or_default());
@@ -79,6 +80,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         domain: None,
         first_token: 0,
         node_address: None,
+        cluster_id: None,
     };
     let mut seen = Vec::new();
     for field in text.split('+').skip(1) {
@@ -102,6 +104,8 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
                 }
                 banner.node_address = Some(content.to_owned());
             }
+            "u" if is_cluster_id(content) => banner.cluster_id = Some(content.to_owned()),
+            "u" => return Err(format!("the server's banner has an invalid cluster ID '{content}'")),
             _ => continue,
         }
         seen.push(name);
@@ -168,8 +172,8 @@ impl ClientHandshake {
         Self { token, buffer: Vec::new(), state: State::Banner, banner: None }
     }
 
-    pub(crate) fn has_token(&self) -> bool {
-        !self.token.is_empty()
+    pub(crate) fn token(&self) -> &str {
+        &self.token
     }
 
     pub(crate) fn banner(&self) -> Option<&Banner> {

@@ -112,7 +112,7 @@ impl Harness {
             target: Target {
                 addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
                 token: "s3cret".to_owned(),
-                verified: false,
+                ..Target::default()
             },
             hello: b"test".to_vec(),
             allow_future_domain: false,

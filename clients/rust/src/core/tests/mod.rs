@@ -4,6 +4,7 @@ mod acquires;
 mod checks;
 mod handover;
 mod harness;
+mod identity;
 mod overload;
 mod retries;
 mod sessions;

@@ -85,7 +85,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let settings = Settings {
-            target: Target { addresses: (0..NODES).map(address).collect(), token: String::new(), verified: false },
+            target: Target { addresses: (0..NODES).map(address).collect(), ..Target::default() },
             hello: Vec::new(),
             allow_future_domain: false,
             backoff: (5 * MILLISECOND, 20 * MILLISECOND),
