@@ -1,13 +1,16 @@
 """Operator commands with TICKETING_KUBECTL, against a script in place of kubectl."""
 
+import base64
 import json
 import shutil
 import sys
+import tomllib
 
 import pytest
 import yaml
 
 from tests.deploy.generate import init, manifests, pod_hosts
+from tests.support.cluster import as_if_upgraded
 from tests.support.fake_admin import node_status
 from ticketing.cli.main import main
 from ticketing.operate.api_client import port_forward
@@ -17,6 +20,7 @@ from ticketing.operate.config.credentials.revisions import credentials_of
 from ticketing.operate.config.credentials.standing import View
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.identity import id_in
 from ticketing.operate.config.load import load_node
 from ticketing.operate.credentials import survey
 from ticketing.operate.credentials.delivery import delivery_for
@@ -168,6 +172,62 @@ def test_a_used_directory_without_manifests_is_not_taken_for_a_new_one(
     assert not (tmp_path / "later").exists()
     kubectl("")
     assert run("deploy kubernetes --image any --out later") == 0
+
+
+def test_manifests_can_be_corrected_until_they_are_installed(tmp_path, monkeypatch, capsys, kubectl):
+    def deploy(image):
+        code = main(["deploy", "kubernetes", "--image", image, "--force", "--config", str(directory)])
+        return code, " ".join(capsys.readouterr().err.split())
+
+    def unreachable(_node):
+        raise AdminError("unreachable", "the reason")
+
+    monkeypatch.setattr(survey, "node_status", unreachable)
+    directory = init(tmp_path, pod_hosts())
+    kubectl("echo refused >&2; exit 1")
+    code, errors = deploy("first")
+    assert (code, "kubectl get failed: refused" in errors, "--files-only" in errors) == (9, True, True)
+    kubectl("")
+    assert [deploy(image)[0] for image in ("misspelt", "corrected")] == [0, 0]
+    for script in ("echo {}", "exit 1"):  # The nodes' Secret exists, or nobody knows.
+        kubectl(script)
+        assert deploy("unchecked")[0] == 9
+    monkeypatch.delenv(port_forward.KUBECTL)
+    assert "not installed yet" in deploy("unchecked")[1]
+    assert "corrected" in (directory / "deploy/kubernetes/ticketing.yaml").read_text()
+
+
+def test_a_copy_from_before_finish_upgrade_cannot_take_the_id_away(tmp_path, monkeypatch, capsys):
+    def deploy(folder):
+        return main(["deploy", "kubernetes", "--image", "any", "--force", "--config", str(folder)])
+
+    def answer(node):
+        status = node_status(int(node.name[-1]), process={"loaded": credentials_of(node)})
+        return parse(NodeStatus, status | {"cluster_id": id_in(directory / "admin.toml")})
+
+    monkeypatch.setattr(survey, "node_status", answer)
+    directory = init(tmp_path, pod_hosts())
+    assert deploy(directory) == 0
+    as_if_upgraded(old := shutil.copytree(directory, tmp_path / "old"), 2)
+    assert (deploy(directory), deploy(old)) == (0, 9)
+    assert "finish-upgrade" in capsys.readouterr().err
+
+
+def test_only_the_client_file_gives_the_client_secret_an_id_and_no_pod_restarts_for_it(tmp_path):
+    def ids(found):
+        files = (
+            base64.b64decode(found[name]["data"]["client.toml"])
+            for name in ("ticketing-client", "ticketing-nodes")
+        )
+        return {tomllib.loads(text.decode()).get("cluster_id") for text in files}
+
+    directory = init(tmp_path, pod_hosts())
+    new = manifests(directory)
+    assert ids(new) == {id_in(directory / "node-1/node.toml")}
+    set_values(directory / "client.toml", {"cluster_id": None})
+    assert ids(manifests(directory)) == {None}
+    as_if_upgraded(directory, 2)
+    assert manifests(directory)["StatefulSet"] == new["StatefulSet"]
 
 
 def test_edits_by_hand_outdate_only_the_other_copies(tmp_path, monkeypatch):
