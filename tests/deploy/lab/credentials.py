@@ -4,8 +4,6 @@ Each takes the operator of a healthy cluster with TLS, runs beside the client, a
 """
 
 import contextlib
-import json
-import shlex
 
 from tests.deploy.lab.machines import wait_for
 from tests.deploy.lab.operator import REFUSED, UNHEALTHY
@@ -23,15 +21,6 @@ ROTATIONS = {
 """The kinds of credential that each section replaces."""
 _CLIENT_FILES = {"client_tokens": 0, "named_tokens": 1}
 """Which of the client's files has each kind of token."""
-_LOADED = """
-import json, pathlib
-from ticketing.operate.api_client.port_forward import stop_forwards
-from ticketing.operate.config.directory.cluster import ClusterDirectory
-from ticketing.operate.credentials.reload import node_status
-root = next(filter(pathlib.Path.exists, map(pathlib.Path, ("ticketing-cluster", "."))))
-print(json.dumps([node_status(node).process.loaded for node in ClusterDirectory(root).nodes()]))
-stop_forwards()
-"""
 _COPY = """
 rm -rf before; mkdir before
 tar -cC ticketing-cluster --exclude state --exclude 'node.log*' . | tar -xC before
@@ -40,9 +29,8 @@ tar -cC ticketing-cluster --exclude state --exclude 'node.log*' . | tar -xC befo
 
 def loaded(operator):
     """Return the kind and the fingerprint of each credential that any node runs with."""
-    done = operator.try_shell(f"{operator.manager_python} -c {shlex.quote(_LOADED)}", quiet=True)
-    assert done.returncode == 0, done
-    return {(kind, each) for node in json.loads(done.stdout) for kind in node for each in node[kind]}
+    nodes = operator.ask_nodes("status.process.loaded")
+    return {(kind, each) for node in nodes for kind in node for each in node[kind]}
 
 
 def manage(operator, line):

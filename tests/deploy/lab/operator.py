@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shlex
 from itertools import pairwise
 from pathlib import Path
 
@@ -12,6 +13,15 @@ OPERATOR = "ops"
 CLIENT = Path(__file__).with_name("client.py")
 HOSTS = {f"node-{number}": f"{letter}.example" for number, letter in enumerate("abcde", start=1)}
 NOT_ACQUIRED, BUSY, UNREACHABLE, REFUSED, UNHEALTHY, REMOVED = 3, 4, 7, 8, 9, 12
+_ASK_NODES = """
+import json, pathlib
+from ticketing.operate.api_client.port_forward import stop_forwards
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.credentials.reload import node_status
+root = next(filter(pathlib.Path.exists, map(pathlib.Path, ("ticketing-cluster", "."))))
+print(json.dumps([{expression} for status in map(node_status, ClusterDirectory(root).nodes())]))
+stop_forwards()
+"""
 
 
 class Operator:
@@ -106,8 +116,16 @@ class Operator:
 
     def identity(self):
         """Return the cluster version and the ID on which the nodes of the healthy cluster agree."""
-        (found,) = {(node["cluster_version"], node.get("cluster_id")) for node in self.healthy()["nodes"]}
+        self.healthy()
+        (found,) = set(map(tuple, self.ask_nodes("(status.cluster_version, status.cluster_id)")))
         return found
+
+    def ask_nodes(self, expression):
+        """Return the value of a Python expression for each node, in which `status` is that node's whole status."""
+        script = shlex.quote(_ASK_NODES.format(expression=expression))
+        done = self.try_shell(f"{self.manager_python} -c {script}", quiet=True)
+        assert done.returncode == 0, done
+        return json.loads(done.stdout)
 
     @contextlib.contextmanager
     def finishing_the_upgrade(self):
