@@ -108,6 +108,18 @@ def test_publishing_overwrites_only_what_this_directory_has_written(kubectl, cal
         publish()
 
 
+def test_publishing_refuses_the_secret_of_another_cluster(calls, tmp_path):
+    (tmp_path / "other").mkdir()
+    directory, other = (init(parent, pod_hosts()) for parent in (tmp_path, tmp_path / "other"))
+    (tmp_path / "live.json").write_text(json.dumps(manifests(other)["ticketing-nodes"]))
+    shutil.copytree(
+        other / "deploy", directory / "deploy"
+    )  # The file then seems to have written that Secret.
+    with pytest.raises(AdminError, match=f"belongs to cluster {id_in(other / 'admin.toml')}"):
+        delivery_for(ClusterDirectory(directory)).publish()
+    assert not (tmp_path / "applied").exists()
+
+
 @pytest.mark.parametrize(
     ("variable", "answering", "error", "options", "code", "message"),
     [

@@ -5,14 +5,16 @@ import subprocess
 import time
 from pathlib import Path
 
+from ticketing.common.inputs.client_file import are_foreign
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.port_forward import kubectl
+from ticketing.operate.config.identity import id_of
 from ticketing.operate.deploy.cluster import read_cluster
 from ticketing.operate.deploy.files import write_files
 from ticketing.operate.deploy.kubernetes import SECRETS_FILE
 from ticketing.operate.deploy.kubernetes.api import KUBELET_DELAY_S, REFRESH_ANNOTATION
 from ticketing.operate.deploy.kubernetes.manifests import first_pod, redeploy_steps, secrets_manifest
-from ticketing.operate.deploy.kubernetes.secrets import encoded, mounted_secrets
+from ticketing.operate.deploy.kubernetes.secrets import cluster_id_in, encoded, mounted_secrets
 
 _TIMEOUT_S = 60
 
@@ -33,7 +35,16 @@ def publish(root: Path, refresh: bool) -> bool:
     name = f"{pod.service}-nodes"
     if not (found := _secret(pod.namespace, name)):
         return False
-    installed = json.loads(found).get("data", {}).items()
+    secret = json.loads(found)
+    if are_foreign(ours := id_of(cluster.nodes.values()), theirs := cluster_id_in(secret)):
+        raise AdminError(
+            "kubernetes",
+            f"the Secret {name} was not updated, because it belongs to cluster {theirs}, but this directory is for"
+            f" cluster {ours}",
+            "check kubectl's context, and give each cluster its own namespace; to replace a retired cluster,"
+            " uninstall it with its volumes first",
+        )
+    installed = secret.get("data", {}).items()
     if not (installed <= wanted.items() or installed <= _data_in(file, pod.namespace, name).items()):
         raise AdminError(
             "kubernetes",

@@ -2,7 +2,9 @@
 
 import base64
 import json
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import tomli_w
 
@@ -16,6 +18,7 @@ from ticketing.common.paths import exists
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.named_tokens import tokens_content
 from ticketing.operate.config.revision import read_revision, with_revision
+from ticketing.operate.config.stored_form import table_in
 from ticketing.operate.deploy.cluster import DeployedCluster
 from ticketing.protocol.reports.platforms import Pod, pod_at
 from ticketing.server.node.settings import NodeSpec
@@ -66,6 +69,16 @@ def mounted_secrets(cluster: DeployedCluster) -> dict[str, SecretData]:
 def encoded(data: SecretData) -> dict[str, str]:
     """Return the `data` field of a Secret."""
     return {file: base64.b64encode(content).decode() for file, content in data.items()}
+
+
+def first_node_toml(secret: Mapping[str, Any]) -> str:
+    """Return the `node.toml` of node-1 in the nodes' Secret, or an empty string if it has none."""
+    return base64.b64decode(secret.get("data", {}).get("node-1.toml", "")).decode(errors="replace")
+
+
+def cluster_id_in(secret: Mapping[str, Any]) -> str:
+    """Return the cluster ID in the nodes' Secret, or an empty string if it has none."""
+    return str(table_in(first_node_toml(secret), "cluster").get("cluster_id", ""))
 
 
 def access_files(role: str, tls: str, cluster_id: str, **config: object) -> SecretData:

@@ -35,7 +35,6 @@ from ticketing.operate.config.edit import replace_file
 from ticketing.operate.config.identity import id_of
 from ticketing.operate.config.issuing import make_node_certificate
 from ticketing.operate.config.revision import read_revision
-from ticketing.operate.config.stored_form import table_in
 from ticketing.operate.console.errors import CommandFailed, ExitCode
 from ticketing.operate.deploy.cluster import DeployedCluster, read_cluster
 from ticketing.operate.deploy.kubernetes import api
@@ -44,7 +43,9 @@ from ticketing.operate.deploy.kubernetes.secrets import (
     TLS_MOUNT,
     SecretData,
     access_files,
+    cluster_id_in,
     encoded,
+    first_node_toml,
     mounted_secrets,
 )
 
@@ -129,10 +130,9 @@ def belongs_to_release(root: Path) -> bool:
 
 def require_current(release: Release, root: Path) -> None:
     """Fail if the stored directory has missed the cluster's ID or a change of credentials, as an old backup has."""
-    published = (api.get(release.secret_path("nodes")) or {}).get("data", {}).get("node-1.toml")
-    if not published or not is_stored(root):
+    published = api.get(release.secret_path("nodes")) or {}
+    if not (text := first_node_toml(published)) or not is_stored(root):
         return
-    text = base64.b64decode(published).decode(errors="replace")
     with stored_copy(root) as copy:
         nodes = ClusterDirectory(copy).all_nodes()
         revision, stored_id = revision_of(nodes), id_of(nodes)
@@ -140,7 +140,7 @@ def require_current(release: Release, root: Path) -> None:
         "restore it from a newer backup; to use it anyway, which can bring revoked credentials back, run "
         + release.kubectl("delete", "secret", f"{release.name}-nodes")
     )
-    if (cluster_id := table_in(text, "cluster").get("cluster_id", stored_id)) != stored_id:
+    if (cluster_id := cluster_id_in(published)) not in ("", stored_id):
         difference = f"the nodes have the cluster ID {cluster_id}, but it has {stored_id or 'none'}"
         if not stored_id:
             hint += ", and then " + cmd.FINISH_UPGRADE + " in the admin pod"
