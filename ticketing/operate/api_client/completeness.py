@@ -1,13 +1,14 @@
 """Decide whether the nodes' merged answer has every grant of a period."""
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from ticketing.operate.api_client.client import AdminClient, Reply
 from ticketing.operate.api_client.events import EventFeed, Report, Selection
 from ticketing.protocol.reports.audit import Code
-from ticketing.protocol.reports.models import NOT_SEARCHED, STOPPED, Coverage, HistoryGap, parse
+from ticketing.protocol.reports.models import NOT_SEARCHED, STOPPED, Coverage, HistoryGap, StreamEvent, parse
 
 ARRIVAL_MS = 600_000
 """A node that joins begins its history within this time, even after a slow snapshot."""
@@ -42,27 +43,40 @@ async def find_lack(
 
     since_ms, before_ms = int(recorded.since_ms or 0), 0
     needed = (not since_ms and recorded.stale) or any(gap.why != NOT_SEARCHED for gap in gaps)
-    if (period.since_ms or 0) < since_ms and (period.since_ms is not None or (missing and not needed)):
-        oldest = min(replies, key=lambda reply: parse(Coverage, reply.body).since_ms or math.inf).name
+    # A period without a start still lacks grants if it ends before the history begins.
+    start_ms = period.until_ms if period.since_ms is None else period.since_ms
+    too_early = start_ms is not None and start_ms < since_ms
+    if too_early or (period.since_ms is None and since_ms and missing and not needed):
+        # Nodes that have copied from each other begin at the same time.
+        oldest = {reply.name for reply in replies if parse(Coverage, reply.body).since_ms == since_ms}
         around = Selection(since_ms - ARRIVAL_MS, since_ms + REPORT_MS)
         first = [
             each
             for each in await reports(AROUND_LINES, around)
-            if each.node == oldest and around.includes(each.time_ms)
+            if each.node in oldest and around.includes(each.time_ms)
         ]
         # Every member records every grant, so the others have nothing older, unless they were there earlier.
         needed |= any(each.event.action.code == Code.JOINED for each in first)
-        if period.since_ms is not None and not _begins_with_the_cluster(first, since_ms):
+        if too_early and not begins_with_the_cluster(first, since_ms):
             before_ms = since_ms
     if missing and not needed and recorded.stale:
-        led_until_ms = _led_until_ms(await reports(1, Selection(kinds=frozenset({"leader"}))))
+        # The others' copy of a silent node's events does not say how that node ended.
+        leaders = await reports(1, Selection(kinds=frozenset({"leader"})))
+        led_until_ms = _led_until_ms(each for each in leaders if each.node in dict(nodes))
         needed = led_until_ms < (math.inf if period.until_ms is None else period.until_ms)
     return Lack(missing if needed else (), gaps, before_ms)
 
 
-def _begins_with_the_cluster(reports: Sequence[Report], since_ms: int) -> bool:
-    """Return whether one node's history begins as the node forms the cluster's first domain."""
-    events = [each.event for each in reports if each.time_ms >= since_ms]
+def begins_with_the_cluster(reports: Iterable[Report], since_ms: float) -> bool:
+    """Return whether some node formed the cluster's first domain just after a time. The reports are in order."""
+    by_node: defaultdict[str, list[StreamEvent]] = defaultdict(list)
+    for report in reports:
+        if since_ms <= report.time_ms <= since_ms + REPORT_MS:
+            by_node[report.node].append(report.event)
+    return any(map(_forms_the_first_domain, by_node.values()))
+
+
+def _forms_the_first_domain(events: Sequence[StreamEvent]) -> bool:
     formed = [each for each in events if each.kind == "member" and each.what == "domain"]
     arrived = [each.time_ms for each in events if each.action.code in (Code.JOINED, Code.RESUMED)]
     return bool(formed) and not formed[0].recovered and formed[0].time_ms < min(arrived, default=math.inf)

@@ -15,7 +15,7 @@ from ticketing.operate.api_client.client import AdminClient, Reply, require_any,
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.event_text import describe
 from ticketing.operate.api_client.stored_events import with_values
-from ticketing.protocol.reports.models import PAGE_MAX, StreamEvent, objects, parse
+from ticketing.protocol.reports.models import PAGE_MAX, Coverage, StreamEvent, objects, parse
 
 STREAMED_KINDS = ("leader", "gate", "member", "overload", "lock", "audit")
 KINDS = (*STREAMED_KINDS, "node")
@@ -84,6 +84,12 @@ class Recent(NamedTuple):
     replies: list[Reply]
     ends_cut: bool = False
     """A node has more expiries and revocations of the period than one search lists."""
+
+    @property
+    def since_ms(self) -> float:
+        """From when the longest history has all events. It is 0 if no node says so."""
+        kept = (parse(Coverage, reply.body).since_ms for reply in self.replies)
+        return min(filter(None, kept), default=0)
 
     def distinct(self, selection: Selection = EVERYTHING) -> list[Report]:
         """Return the selected reports, without those that only repeat another node's."""
@@ -169,15 +175,20 @@ class EventFeed:
             reports = await self._from_memory(name, address)
         except AdminError as error:
             return Reply(name, address, None, error), []
-        failure = None
+        failure, kept = None, {}
         try:
             reports += await self._ends_of_grants(name, address, depth, selection)
-            async for page in self._from_disk(name, address, depth, selection):
+            async for body, page in self._from_disk(name, address, depth, selection):
                 reports += page
+                kept = {"since_ms": body["since_ms"]} if "since_ms" in body else {}
+            if kept:  # A node of 2.0 has no copies, and would refuse the request.
+                depth *= len(list(self._nodes()))
+                async for _, page in self._from_disk(name, address, depth, selection, copied=True):
+                    reports += page
         except AdminError as error:
             if error.code != "history_off":
                 failure = AdminError("no_history", str(error))
-        return Reply(name, address, {}, failure), reports
+        return Reply(name, address, kept, failure), reports
 
     async def _from_memory(self, name: str, address: str) -> list[Report]:
         body = await self._client.call(address, "GET", f"{PATH}&follow=false")
@@ -193,15 +204,23 @@ class EventFeed:
         return [_end_of_grant(name, end) for end in reversed(objects(body.get("events")))]
 
     async def _from_disk(
-        self, name: str, address: str, depth: int, selection: Selection
-    ) -> AsyncGenerator[list[Report]]:
-        """Yield pages of a node's stored events, the newest first, until they have `depth` selected ones."""
+        self, name: str, address: str, depth: int, selection: Selection, *, copied: bool = False
+    ) -> AsyncGenerator[tuple[dict[str, Any], list[Report]]]:
+        """Yield pages of a node's stored events, the newest first, until they have `depth` selected ones.
+
+        With `copied`, these are the events that it has from other nodes, which may have been replaced since.
+        """
         before = None
         for _ in range(PAGES_MAX):
-            target = with_query("/v1/history/events", {"before": before})
+            target = with_query(
+                "/v1/history/events", {"before": before, "copied": "true" if copied else None}
+            )
             body = await self._client.call(address, "GET", target)
-            page = [_report(name, sent) for sent in objects(body.get("events"))]
-            yield page
+            page = [
+                _report(str(sent.get("node")) if copied else name, sent)
+                for sent in objects(body.get("events"))
+            ]
+            yield body, page
             depth -= sum(selection.includes(each.time_ms, each.event.kind) for each in page)
             too_old = any(each.time_ms < (selection.since_ms or 0) - CONTEXT_MS for each in page[:1])
             if depth <= 0 or too_old or not (before := body.get("next")):
@@ -228,7 +247,10 @@ class _Duplicates:
 
     def __init__(self) -> None:
         self._numbers: defaultdict[str, dict[object, None]] = defaultdict(dict)
-        """A node sends its events again after a reconnection. Numbers restart with it, so the key includes the time."""
+        """A node sends its events again after a reconnection, and its peers have copies of them.
+
+        Numbers restart with the node, so the key includes the time.
+        """
         self._ended_tokens: dict[str | None, None] = {}
         """An expiry or a revocation is in a stream, and also among the stored grants of every node."""
         self._messages: dict[str, tuple[str, float]] = {}

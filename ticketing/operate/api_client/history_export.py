@@ -112,6 +112,7 @@ class _Cursor[R: (Grant, Use)]:
         """The node has sent all of its grants up to this fencing token."""
         self._rows: Sequence[R] = ()
         self._gaps: list[HistoryGap] = []
+        self._since_ms: float = 0
 
     async def advance(self) -> None:
         """Read the next page. Call this once the rows up to `reached` are taken."""
@@ -123,9 +124,10 @@ class _Cursor[R: (Grant, Use)]:
         except AdminError as error:
             self.reply, self.reached = Reply(name, address, None, error), math.inf
         else:
-            # A gap can close after the export has passed it, and the node can delete old rows meanwhile.
+            # The node can copy a period after the export has passed it, and can delete old rows meanwhile.
             self._gaps = joined_gaps([*self._gaps, *page.gaps])
-            coverage = Coverage(page.since_ms, tuple(self._gaps), page.stale, page.fault)
+            self._since_ms = max(self._since_ms, page.since_ms or 0)
+            coverage = Coverage(self._since_ms or None, tuple(self._gaps), page.stale, page.fault)
             self.reply = Reply(name, address, msgspec.to_builtins(coverage))
             self.reached = to_int(page.next) or math.inf
             self._rows = rows

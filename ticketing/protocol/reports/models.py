@@ -419,6 +419,48 @@ class LockStats(Model, frozen=True):
     stuck: StuckKey = StuckKey()
 
 
+NOT_RECORDED = "not_recorded"
+SAMPLED = "sampled"
+"""The node's queue was full."""
+NOT_SEARCHED = "not_searched"
+"""The search took too long."""
+STOPPED = "stopped"
+"""The node had recorded all that it had applied, and was not running."""
+
+
+class HistoryGap(Model, frozen=True):
+    """A period from which events may be missing."""
+
+    from_ms: Number = 0
+    to_ms: Number = 0
+    why: str = ""
+    """`SAMPLED`, `NOT_SEARCHED`, `STOPPED`, or else `NOT_RECORDED`."""
+
+
+class HistoryCopy(Model, frozen=True):
+    """The progress of copying one period of the history from a peer. It is empty if no long copy is running."""
+
+    source: str = ""
+    percent: Count = 0
+    remaining_bytes: Count = 0
+
+
+class HistoryStatus(Model, frozen=True):
+    """What a node's history has. A node of 2.0 does not send it."""
+
+    enabled: bool = False
+    since_ms: Number | None = None
+    """When the history begins. None if the node has recorded nothing yet."""
+    gaps: tuple[HistoryGap, ...] = ()
+    keeps_from_ms: Number = 0
+    """The node copies nothing from before this time, because its limits of age and size would delete it."""
+    copy: HistoryCopy = HistoryCopy()
+    copied_bytes: Count = 0
+    """What this process has copied from its peers. It rises only while a copy advances."""
+    copy_fault: str | None = None
+    """Why the last attempt to copy from some peer failed."""
+
+
 class ProcessStatus(Model, frozen=True):
     """The load and the credentials of a node's process."""
 
@@ -460,6 +502,7 @@ class ProcessStatus(Model, frozen=True):
     """Why this process discarded the state that its predecessor saved."""
     history_fault: str | None = None
     """Why the node cannot write its history now."""
+    history: HistoryStatus = HistoryStatus()
 
 
 class NodeStatus(Model, frozen=True):
@@ -762,24 +805,6 @@ class HistoryEvent(Model, frozen=True):
     def identity(self) -> tuple[str, str, str | None]:
         """What is equal in every node's copy of this event."""
         return self.what, self.key, self.token
-
-
-NOT_RECORDED = "not_recorded"
-SAMPLED = "sampled"
-"""The node's queue was full."""
-NOT_SEARCHED = "not_searched"
-"""The search took too long."""
-STOPPED = "stopped"
-"""The node had recorded all that it had applied, and was not running."""
-
-
-class HistoryGap(Model, frozen=True):
-    """A period from which events may be missing."""
-
-    from_ms: Number = 0
-    to_ms: Number = 0
-    why: str = ""
-    """`SAMPLED`, `NOT_SEARCHED`, `STOPPED`, or else `NOT_RECORDED`."""
 
 
 class Coverage(Model, frozen=True):

@@ -26,6 +26,7 @@ from ticketing.server.node.management.activity import Activity
 from ticketing.server.node.management.commands import Commands
 from ticketing.server.node.management.event_source import EventSource
 from ticketing.server.node.management.history import HistoryQueries
+from ticketing.server.node.management.history_peers import HistoryPeers
 from ticketing.server.node.management.queries import Queries
 from ticketing.server.node.management.status import StatusReporter
 from ticketing.server.node.membership.address_book import AddressBook
@@ -194,6 +195,7 @@ class Node:
             stops,
             stopped,
         )
+        self.history_peers = HistoryPeers(local, peers)
         self.router = PeerRouter(shell, peers, iteration, self.raft_inbox, self._frame_handlers())
         peers.attach(self.handshakes, link_events, snapshots, self.router)
         self._status = status = StatusReporter(
@@ -230,6 +232,7 @@ class Node:
             PeerKind.MOVES: lambda f: self.addresses.receive_moves(f.peer, f.payload, f.now_ns),
             PeerKind.QUEUES: lambda f: leadership.summary_received(decode_summary(f.payload), f.now_ns),
             PeerKind.SAVING: lambda f: self._stopped.receive(f.peer.facts.incarnation, f.payload),
+            PeerKind.HISTORY: lambda f: self.history_peers.receive(f.peer.facts.incarnation, f.payload),
         }
 
     # --- iterations and time

@@ -10,6 +10,7 @@ from ticketing.protocol.reports.models import NodeStatus
 from ticketing.server.node.events import EventLog
 from ticketing.server.node.management.commands import Commands
 from ticketing.server.node.management.history import HistoryQueries
+from ticketing.server.node.management.history_peers import HistoryPeers
 from ticketing.server.node.management.queries import Queries
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NodeSettings
@@ -82,6 +83,7 @@ class NodeApi(Protocol):
     events: EventLog
     reports: Queries
     history: HistoryQueries
+    history_peers: HistoryPeers
     operations: Commands
 
     def clock_source(

@@ -33,6 +33,9 @@ EXPIRED: Final = 2
 REVOKED: Final = 3
 TAKEN: Final = 4
 """A release by another client."""
+PLAIN = HELD, RELEASED
+RARE = EXPIRED, REVOKED, TAKEN
+"""A full history keeps these outcomes for longer, and a copy brings them first."""
 KIND_OF = (*HISTORY_KINDS, "released")
 """The event kind of each outcome."""
 

@@ -43,6 +43,7 @@ class PeerKind(IntEnum):
     COVER = 15
     MOVES = 16
     CERTIFICATE = 17
+    HISTORY = 18
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

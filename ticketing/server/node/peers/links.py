@@ -519,6 +519,10 @@ class Peers:
         """Return whether any link with a process is up."""
         return incarnation in self._own or incarnation in self._inbound_counts
 
+    def joined(self, incarnation: int) -> bool:
+        """Return whether both links with a process are up."""
+        return incarnation in self._own and incarnation in self._inbound_counts
+
     def reaches(self, address: str) -> bool:
         """Return whether the outbound link to an address is up."""
         target = self._targets.get(address)
