@@ -312,6 +312,8 @@ async def _respond(host, method, path, body):
     node = host.up
     if path == "/v1/status":
         return json_response(status_json(node.status()) | {"process": {"loaded": host.loaded}})
+    if path.startswith("/v1/clients"):
+        return json_response({"clients": []})
     if path == "/v1/reload":
         host.reload()
         return json_response({"loaded": host.loaded})
