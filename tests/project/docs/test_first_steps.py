@@ -65,11 +65,12 @@ def test_the_install_is_compiled_and_refuses_another_versions_sources(user):
     if not shutil.which("gcc", path=user.environment["PATH"]):
         missing("this test needs gcc")
     assert "(compiled)" in user.type("ticketing --version")
-    (source,) = user.home.glob(".venvs/ticketing/lib/*/site-packages/ticketing/protocol/fields.py")
+    (source,) = user.home.glob(".venvs/ticketing/lib/*/site-packages/ticketing/server/locks/codec.py")
     original = source.read_text()
-    source.write_text('"""Another version, which has no check of its own."""')
+    source.write_text('"""Another version."""')
     try:
-        output = user.type("python -c 'from ticketing import TicketBroker' 2>&1 | tail -n 1")
+        user.type("python -c 'from ticketing import TicketBroker'")  # The client needs no compiled module.
+        output = user.type("python -c 'import ticketing.server' 2>&1 | tail -n 1")
     finally:
         source.write_text(original)
     assert output.startswith("ImportError: cannot load")
