@@ -5,7 +5,6 @@ import sqlite3
 from contextlib import closing
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from tests.server.history.grants import at, found, set_free, write
@@ -118,7 +117,7 @@ async def test_copy_gives_the_answers_of_its_source(member, seed):
 
     assert of_grants(new) == of_grants(old)
     assert old.coverage[1], "the gaps that nobody can fill stay"
-    usage = [msgspec.json.encode(each.store.usage(Search(key=b"permit"), 0, END_MS)) for each in (old, new)]
+    usage = [each.store.usage(Search(), 0, END_MS)["uses"] for each in (old, new)]
     assert usage[0] == usage[1]
 
 
