@@ -1,6 +1,7 @@
 """Fill a history of the default size, and print the CPU time of writing and of searches, without a cluster.
 
 The grants are the manual's typical ones. To fill the file takes minutes, so `--grants` can stop earlier.
+With `--copy`, measure instead what copying a full history adds to the waits in a cluster, within four minutes.
 """
 
 import argparse
@@ -10,6 +11,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from benchmarks import history_copy
 from tests.server.history.random_history import searched
 from tests.server.history.sale import FIRST_TOKEN, NAMES, batches
 from ticketing.server.history.store import HistoryStore
@@ -63,7 +65,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rate", type=int, default=10_000, help="grants in each batch")
     parser.add_argument("--grants", type=float, default=float("inf"), help="stop after this many")
+    parser.add_argument(
+        "--copy", action="store_true", help="measure the waits while a node copies the history"
+    )
+    parser.add_argument("--rounds", type=int, default=7, help="with --copy; it stops early if time runs out")
+    parser.add_argument(
+        "--seconds", type=float, default=6, help="with --copy, the length of each measurement"
+    )
     options = parser.parse_args()
+    if options.copy:
+        history_copy.measure(
+            int(min(options.grants, history_copy.FULL_GRANTS)), options.rounds, options.seconds
+        )
+        return
     with (
         tempfile.TemporaryDirectory() as folder,
         closing(HistoryStore(Path(folder), HistorySettings())) as store,

@@ -1,5 +1,6 @@
 """The single-machine commands of docs/operations. tests/deploy/lab runs those for several hosts."""
 
+import json
 import os
 import re
 import shutil
@@ -43,6 +44,28 @@ def test_replace_a_node_whose_directory_is_lost(cluster):
     shutil.rmtree(cluster.path / "node-2")
     follow(cluster, "replace-a-node", "On one machine")
     until_sync(lambda: cluster.run("status", "--check")[0] == 0)
+    cluster.ok("release", "key", token)
+
+
+def test_replacing_every_node_in_turn_keeps_the_locks_the_history_and_the_events(cluster):
+    def export():
+        rows = cluster.ok("locks", "history", "-o", "jsonl", "--since", "1h").splitlines()
+        return [(row["token"], row["key"], row["outcome"], row["why"]) for row in map(json.loads, rows)]
+
+    cluster.ok(*START)
+    token = cluster.ok("acquire", "key", "--lease", "250")
+    cluster.ok("locks", "revoke", "payroll", cluster.ok("acquire", "payroll"), "--reason", "hung", "--yes")
+    before = []
+    for node in "123":
+        cluster.ok("run", f"job-{node}", "--", "true")
+        assert export()[: len(before)] == before
+        before = export()
+        cluster.ok("node", "stop", node)
+        cluster.ok("node", "replace", node, "--start", "--yes")
+        until_sync(lambda: cluster.run("status", "--check")[0] == 0)
+    assert (export(), len(before)) == (before, 5)
+    assert len(json.loads(cluster.ok("locks", "stats", "--json"))["rows"]) == 5
+    assert "The replacement of node-1 began" in cluster.ok("events", "--since", "1h", "--all")
     cluster.ok("release", "key", token)
 
 

@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import shutil
 import time
 
 import pytest
 
 from tests.support.cluster import PROJECT, run_ticketing, wait_status
 from tests.support.releases import LAST_RELEASE, restart
+from tests.support.waiting import until
 from ticketing import TicketBroker
 
 PLANNED_PER_S = 5_000
@@ -27,7 +29,8 @@ async def sell(cluster, seats, halfway=lambda: None, lease=60):
                 if seat == seats // 2:
                     halfway()
 
-    async with TicketBroker(cluster.addresses, token=cluster.token, name="shop") as broker:
+    tls = str(cluster.nodes[0].ca) if cluster.nodes[0].tls() else "off"
+    async with TicketBroker(cluster.addresses, token=cluster.token, name="shop", tls=tls) as broker:
         await asyncio.gather(*(buyer(broker) for _ in range(BUYERS)))
     return sorted(sales)
 
@@ -65,6 +68,26 @@ async def test_export_matches_the_buyers_records_through_a_crash_of_the_leader(c
     assert sorted({key: (token, key, note) for token, key, note in grants}.values()) == sales
     assert len(set(grants)) == len(grants) <= len(sales) + BUYERS
     assert "warning" not in remarks
+
+
+async def test_nodes_that_lose_their_volumes_in_turn_copy_the_history_over_tls(make_cluster):
+    cluster = make_cluster(3, ["--tls"])
+    cluster.start()
+    await cluster.wait_healthy()
+    sales = await sell(cluster, 5_000)
+    for node in cluster.nodes:
+        node.kill()
+        shutil.rmtree(node.folder / "state" / "history")
+        node.start()
+        await cluster.wait_healthy(60)
+
+        async def has_copied(node=node):
+            kept = (await wait_status(node))["process"]["history"]
+            return kept["copied_bytes"] > 10_000 and not kept["gaps"]
+
+        await until(has_copied, f"{node.place} has copied the history", 60)
+    rows, remarks = await history(cluster, "--export", "jsonl", "--since", "1h")
+    assert (as_sales(rows), "warning" in remarks) == (sales, False)
 
 
 async def test_export_fails_after_a_crash_of_all_nodes_but_not_after_a_stop(cluster):

@@ -23,7 +23,8 @@ def warnings_before(change: Change, facts: Facts, access: AdminAccess) -> Iterat
     if not (added or change.remove) or not facts.statuses:
         return
     on_loopback = all(is_loopback(parse_address(each).host) for each in present | added if each)
-    if not on_loopback and not any(status.process.tls for status in facts.statuses):
+    follows_leader = on_loopback or any(status.process.tls for status in facts.statuses)
+    if not follows_leader:
         why: Prose = "the cluster has no TLS"
     elif not any(status.cluster_id for status in facts.statuses):
         why = "the cluster has no ID until you run " + cmd.FINISH_UPGRADE
@@ -31,8 +32,12 @@ def warnings_before(change: Change, facts: Facts, access: AdminAccess) -> Iterat
         why = ""
     connected = _connected(facts, access)
     unaware = [client for client in connected or () if why or not client.learns_members]
-    when = "before the nodes leave" if change.remove else "before you stop or replace another node"
-    advice = f"; give them {'a current' if change.remove else 'the new'} client.toml {when}"
+    if change.remove:
+        advice = "; give them a current client.toml before the nodes leave"
+    elif follows_leader:
+        advice = "; give them the new client.toml before you stop or replace another node"
+    else:  # A new node may lead as soon as it votes.
+        advice = f"; add {listed(sorted(added))} to their addresses first, and give them the new client.toml afterwards"
     if why:
         now = f". These are connected now: {_names(unaware)}" if unaware else ""
         yield "applications cannot learn the nodes' addresses, because " + why + advice + now
