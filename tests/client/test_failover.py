@@ -245,7 +245,7 @@ async def test_silent_session_closes_after_ten_seconds(new_server, new_broker, c
 @pytest.mark.parametrize(
     "answer",
     [
-        b"Z\n",
+        b"?\n",
         b"G" + bytes(20) + b"key\n",
         frames.encode_timeout(1 << 63 | 5, b"key"),
         frames.encode_released(12345, b"key"),

@@ -15,7 +15,7 @@ lazy from sqlalchemy import orm
 
 from tests.conformance.vectors import KEYS
 from ticketing import InvalidInputError, TicketBroker, key_of
-from ticketing.client.options.keys import marker_of
+from ticketing.protocol.fields import marker_of
 
 
 def test_shared_vectors():

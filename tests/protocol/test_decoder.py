@@ -235,7 +235,7 @@ def test_keep_alives_are_swallowed_anywhere_between_frames() -> None:
 
 
 @pytest.mark.parametrize(
-    "wrong", [b"Z", frames.encode_release(5, b"a b"), frames.encode_extend(5, 251, b"k")]
+    "wrong", [b"?", frames.encode_release(5, b"a b"), frames.encode_extend(5, 251, b"k")]
 )
 def test_decoding_stops_at_the_first_error(wrong: bytes) -> None:
     good = frames.encode_release(5, b"k")

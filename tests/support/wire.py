@@ -53,6 +53,7 @@ class WireSession(asyncio.Protocol):
         self.leader: str | None = None
         """The most recently announced leader."""
         self.last = ""
+        self.explanations: list[frames.Explanation] = []
         self.members: list[str] = []
         self.unasked: list[Response] = []
         """Responses that match no request."""
@@ -109,6 +110,8 @@ class WireSession(asyncio.Protocol):
         letter = chr(opcode)
         if opcode == frames.LEADER:
             self.leader = key.decode()
+        elif opcode == frames.EXPLANATION:
+            self.explanations.append(frames.parse_explanation(key))
         elif opcode == frames.MEMBERS:
             self.members = key.decode().split()
         elif opcode in (frames.MOVED, frames.ERROR):

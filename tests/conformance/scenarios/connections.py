@@ -171,7 +171,7 @@ async def a_log_that_nobody_reads_delays_no_extension(ctx: Context) -> None:
         broker = await ctx.ready_broker(server, driver=await ctx.own_driver(stderr=writer))
         ticket = await broker.lock("key", lease=4, auto_extend=True).ticket()
         for session in server.open_sessions:  # Every library warns of this.
-            session.send(b"Z\n")
+            session.send(b"?\n")
         await asyncio.sleep(5)
         assert not await ticket.lost()
         assert await ticket.released()

@@ -153,7 +153,7 @@ async def keep_alives_keep_a_session(ctx: Context) -> None:
 
 
 MALFORMED: dict[str, Callable[[int], bytes]] = {
-    "an unknown opcode": lambda owner: b"Z\n",
+    "an unknown opcode": lambda owner: b"?\n",
     "a client opcode": lambda owner: wire.numbered("C", owner, b"key"),
     "a key of 129 bytes": lambda owner: wire.numbered("T", owner, b"k" * 129),
     "no key": lambda owner: wire.numbered("T", owner, b""),

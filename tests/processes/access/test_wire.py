@@ -63,6 +63,7 @@ REQUESTS = ACQUIRES | READS | ON_GRANTS
 WITHOUT_KEY = {
     "H": frames.encode_hello(b"shop/a"),
     "F": frames.encode_reads_queue_full(),
+    "Z": frames.encode_reads_explanations(),
     "O": frames.encode_members(),
     "\n": frames.KEEPALIVE,
 }

@@ -40,7 +40,7 @@ async def test_final_frames_arrive_and_invalid_clients_are_rejected(
 ) -> None:
     leader = await cluster.wait_healthy()
     session = await open_session(leader)
-    session.send(b"Z\n")
+    session.send(b"?\n")
     async with asyncio.timeout(5):
         assert await session.over == "Ebad_frame"
 

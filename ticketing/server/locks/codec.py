@@ -4,7 +4,16 @@ from typing import Final
 
 import msgspec
 
-from ticketing.server.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, Grant, LockCommand, Revoke
+from ticketing.server.locks.commands import (
+    FORMAT,
+    Cancel,
+    ChangeOwner,
+    Extend,
+    Grant,
+    GrantPooled,
+    LockCommand,
+    Revoke,
+)
 
 INTEGER_BYTES_MAX = 9
 ENTRY_OVERHEAD_MAX = 64
@@ -61,7 +70,8 @@ def size_of(command: LockCommand) -> int:
     if isinstance(command, Cancel):
         return _CANCEL_FIXED + INTEGER_BYTES_MAX * len(command.owners)
     if isinstance(command, Grant):
-        return _CHANGE_FIXED + sum(2 + len(key) for key in command.keys) + 4 * len(command.name)
+        slots = 6 + 3 * len(command.disabled) if isinstance(command, GrantPooled) else 0
+        return _CHANGE_FIXED + sum(2 + len(key) for key in command.keys) + 4 * len(command.name) + slots
     assert isinstance(command, Revoke), f"not a lock command: {command!r}"
     texts = len(command.command_id) + len(command.who) + len(command.why)
     return _REVOKE_FIXED + 4 * (texts + len(command.change.name)) + len(command.change.key)

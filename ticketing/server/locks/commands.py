@@ -89,10 +89,21 @@ class GrantWeighted(GrantAnyLimit, frozen=True, array_like=True, tag=7, gc=False
     weight: int = 1
 
 
+class GrantPooled(GrantWeighted, frozen=True, array_like=True, tag=8, gc=False):
+    """Grants a pool's lowest free slots that are not `disabled`. It needs cluster version 3.
+
+    `limit` is the pool's. The limits under which the other holders were granted do not count.
+    """
+
+    disabled: tuple[int, ...] = ()
+
+
 class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
     """Makes the next fencing token at least `floor`. It changes no key."""
 
     floor: int
 
 
-LockCommand = ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit | GrantWeighted | RaiseTokens
+LockCommand = (
+    ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit | GrantWeighted | GrantPooled | RaiseTokens
+)

@@ -62,6 +62,7 @@ _REQUEST_TEXTS = {
     frames.W: _W_TEXT_MAX,
     frames.READS_QUEUE_FULL: 0,
     frames.MEMBERS: 0,
+    frames.EXPLANATION: 0,
 }
 # Header size by opcode, for those of them that have more than the opcode.
 _TEXT_HEADERS = {frames.W: _W_SIZE}
@@ -164,7 +165,7 @@ class RequestDecoder:
 
 
 def _read_text_request(data: bytes, position: int, requests: list[Request]) -> int:
-    """Append a complete, valid `W`, `H`, `F` or `O` and return the position of its newline. Otherwise return -1."""
+    """Append a complete, valid `W` or introduction, and return the position of its newline. Otherwise return -1."""
     opcode = data[position]
     if opcode == frames.W:
         start = position + _W_SIZE

@@ -64,7 +64,7 @@ def acquire_of(key: bytes) -> bytes:
         (frames.encode_extend(7, 251, b"k"), "bad_frame"),
         (frames.encode_cancel(7, b"k"), "bad_frame"),
         (b"H" + b"h" * 65 + b"\n", "bad_frame"),
-        (b"Z\n", "bad_frame"),
+        (b"?\n", "bad_frame"),
         (HTTP, "bad_frame"),
         (TLS_HELLO, "bad_frame"),
         (b"\x00" * 300_000, "bad_frame"),
@@ -129,7 +129,7 @@ async def test_acquire_before_a_bad_frame_leaves_no_key_stuck(
     leader: NodeProcess, open_session: OpenSession
 ) -> None:
     wrong, other = await open_session(leader), await open_session(leader)
-    wrong.send(frames.encode_q(5, 250, fresh_owner(), b"stuck") + b"Z\n")
+    wrong.send(frames.encode_q(5, 250, fresh_owner(), b"stuck") + b"?\n")
     assert await final_frame(wrong) == "Ebad_frame"
     granted = await other.acquire(b"stuck", 10, 5)
     assert granted.what == "G"

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from tests.server.locks.inspection import budget_left
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
+from ticketing.protocol.fields import PERMITS_MAX
 from ticketing.server.locks.commands import LockCommand
 from ticketing.server.locks.manager.manager import LockManager, ManagerLimits
 from ticketing.server.locks.manager.session import ManagerSession
@@ -24,6 +25,7 @@ NAMES = {
     frames.CONFLICT: "K",
     frames.CONFLICT_LIMIT: "J",
     frames.STATE: "S",
+    frames.EXPLANATION: "Z",
     frames.UNSUPPORTED: "U",
     frames.TIMEOUT: "T",
     frames.BUSY: "B",
@@ -83,7 +85,7 @@ class Harness:
         self.budget = budget
         self.reserve = budget
         self.lock_manager.gate_open = gate
-        self.lock_manager.weights_allowed = True
+        self.lock_manager.weights_allowed = self.lock_manager.pools_allowed = True
         self.lock_manager.proposals.wall_ms = 1_700_000_000_000
 
     @property
@@ -132,11 +134,15 @@ class Harness:
         note: str = "",
         wait_ms: int = 0,
         weight: int = 1,
+        pool: bool = False,
     ) -> None:
         """Send `W` for space-separated keys. It was written `delay_ms` ago, `age_ms` after its call began."""
         now_us = (self.now + 1_000 * S) // 1000 - delay_ms * 1000
-        plain = holds is None and not (other_limits or note or wait_ms) and weight == 1
-        options = None if plain else frames.Options(other_limits, tuple(holds or ()), note, wait_ms, weight)
+        plain = holds is None and not (other_limits or note or wait_ms or pool) and weight == 1
+        options = (
+            None if plain else frames.Options(other_limits, tuple(holds or ()), note, wait_ms, weight, pool)
+        )
+        limit = PERMITS_MAX if pool else limit
         frame = frames.encode_w(0, 0, 0, keys.split(), limit, now_us - age_ms * 1000, now_us, options)
         tail = frame[frames.ACQUIRE_HEADER.size : -1]
         self.lock_manager.acquire(client, frames.W, wait, lease, OWNER + owner, tail, self.now)

@@ -215,11 +215,3 @@ def test_key_set_does_not_overtake_on_its_last_key(harness, client):
     harness.want(client, 2)
     harness.want(client, 3, b"j k")
     assert release(harness, client, token) == ["G2"]
-
-
-def test_late_summary_does_not_end_the_pause_for_a_renewal(client):
-    harness = Harness(exact=True)
-    harness.lock_manager.pauses.pause_for_renewal(b"k", harness.now)
-    harness.want(client, 1)
-    harness.lock_manager.pauses.expect({}, harness.now)
-    assert replies(harness, client) == []

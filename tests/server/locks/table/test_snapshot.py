@@ -248,7 +248,7 @@ def header_of(table: LockTable, **changes: object) -> SnapshotHeader:
 @pytest.mark.parametrize(
     "changes",
     [
-        {"format": 5},
+        {"format": 6},
         {"format": 0},
         {"next_token": 0},
         {"next_token": 1 << 62},

@@ -154,7 +154,7 @@ class Inspections:
                     views.BLOCKERS_MAX // 8 if info.waiting and not info.holder_count else 0
                 )
             work += 1 + len(texts[subject]) // 2_048
-            self._replies.send(session, frames.encode_state(request.ident, texts[subject]), "inspected")
+            self._replies.state(session, request.ident, request.key, texts[subject])
             del self.open[request]
             self._parked.pop(request, None)
             add_count(self._by_session, session, -1)

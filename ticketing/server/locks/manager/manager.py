@@ -2,22 +2,25 @@
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
-from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, WAIT_MAX, is_valid_group
+from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, PERMITS_MAX, WAIT_MAX, is_valid_group
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, RaiseTokens, Revoke
+from ticketing.server.locks.controls import Controls, Pause
 from ticketing.server.locks.manager import views
 from ticketing.server.locks.manager.admission.capacity import ManagerLimits
 from ticketing.server.locks.manager.admission.classify import Admission
+from ticketing.server.locks.manager.admission.controlled import ControlledAdmission
 from ticketing.server.locks.manager.admission.group import GroupAdmission
 from ticketing.server.locks.manager.admission.limits import QueueLimits
 from ticketing.server.locks.manager.admission.plain import ContendedAdmission, FreeKeyAdmission
 from ticketing.server.locks.manager.admission.postponed import Postponed
 from ticketing.server.locks.manager.admission.refusals import Refusals
 from ticketing.server.locks.manager.admission.repeats import Repeats
+from ticketing.server.locks.manager.admission.stated_limits import CALLERS_MAX, StatedLimit
 from ticketing.server.locks.manager.admission.tries import TryAcquires
 from ticketing.server.locks.manager.granting.cancellations import Cancellations
 from ticketing.server.locks.manager.granting.expiry import LeaseExpiry
@@ -40,6 +43,7 @@ from ticketing.server.locks.manager.output.barriers import BarrierQueue
 from ticketing.server.locks.manager.output.proposals import ProposalBuffer
 from ticketing.server.locks.manager.output.replies import Replies, grants_in
 from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
+from ticketing.server.locks.manager.queues.renewals import Renewals
 from ticketing.server.locks.manager.queues.rush import Rush
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import (
@@ -101,7 +105,7 @@ class LockManager:
         self.barriers = barriers = BarrierQueue()
         self._waiters = waiters = WaitQueues()
         self._rush = rush = Rush(waiters, enabled=limits.refuse_in_rush)
-        self._replies = replies = Replies(stats, dirty)
+        self._replies = replies = Replies(stats, dirty, keys.controls)
         self._quotas = quotas = HeldQuotas(table.held)
         self._ends = ends = EndingGrants(quotas)
         self._postponed = postponed = Postponed(table.held, waiters)
@@ -110,35 +114,55 @@ class LockManager:
         self.awaited = KeysWithWaiters(keys, waiters, groups, pauses.keys)
         self.liveness = Liveness(waiters)
         self.lost_clients = lost = LostClients(table, keys, waiters, self.liveness, stats)
-        self._fronts = fronts = QueueFronts(pauses, waiters, proposals, quotas, replies, barriers, rush, lost)
+        self.probes: list[ManagerSession] = []
+        """Sessions that may be dead or stalled. The node sends each a keep-alive and clears the list."""
+        self.renewals = renewals = Renewals(keys, waiters, self.probes)
+        self._fronts = fronts = QueueFronts(
+            keys.controls, renewals, waiters, proposals, quotas, replies, barriers, rush, lost
+        )
         self._backlogs = backlogs = Backlogs(table.held, keys, waiters, barriers, replies)
         self._commands = commands = KeyCommands(
             table, keys, waiters, proposals, backlogs, replies, groups, quotas, ends, rush, stats
         )
-        self._passing = Passing(table, waiters)
-        rule = GrantRule(pauses, fronts, groups, self._passing, lost)
+        self._passing = Passing(table, waiters, keys.controls)
+        rule = GrantRule(keys.controls, pauses, renewals, fronts, groups, self._passing, lost)
         self._scheduler = scheduler = KeyScheduler(
             table.held, keys, fronts, rule, groups, backlogs, commands, pauses, ends
         )
         self._cancellations = Cancellations(waiters, proposals, fronts)
         queue_limits = QueueLimits(waiters, replies, limits, rush)
         tries = TryAcquires(waiters, groups, fronts, scheduler, queue_limits, postponed, replies)
-        repeats = Repeats(keys, waiters, commands)
+        repeats = Repeats(keys, waiters, commands, self.probes)
         refusals = Refusals(quotas, repeats, postponed, replies)
         free = FreeKeyAdmission(keys, proposals, scheduler, commands, queue_limits, replies)
         contended = ContendedAdmission(keys, waiters, scheduler, repeats, queue_limits, tries)
         grouped = GroupAdmission(
             table.held, keys, waiters, groups, proposals, scheduler, queue_limits, tries, refusals
         )
+        controlled = ControlledAdmission(keys, groups, queue_limits, replies)
+        self._stated_limits = controlled.stated_limits
         self._admission = Admission(
-            table, keys, groups, pauses, self._cancellations, postponed, refusals, free, contended, grouped
+            table,
+            keys,
+            groups,
+            pauses,
+            renewals,
+            self._cancellations,
+            postponed,
+            refusals,
+            controlled,
+            free,
+            contended,
+            grouped,
         )
         self.expiry = LeaseExpiry(table, keys, proposals, scheduler, lost)
         self._inspections = Inspections(table.held, keys, barriers, replies)
-        self.probes = repeats.probes
-        """Sessions that may be dead. The node sends each a keep-alive and clears the list."""
         self.weights_allowed = False
         """Every member can apply `GrantWeighted`. The node sets this, and until then a weighted request gets `U`."""
+        self.pools_allowed = False
+        """The same for `GrantPooled`, and for a request that relies on a pool's limit."""
+        self._to_review: list[ActiveKey] = []
+        """The keys that have not been decided again since the controls changed."""
         self._step_down: StepDown | None = None
         self._table = table
         self._limits = limits
@@ -174,6 +198,14 @@ class LockManager:
             self._scheduler.gate_open = value
             self._tries_to_refuse = 0 if value else len(self._waiters.try_keys)
 
+    def set_controls(self, controls: Controls) -> None:
+        """Put the operator's controls in force for every later grant. The next slices decide each queue again."""
+        former = self.keys.controls.pools
+        self.keys.controls.load(controls)
+        for name in former.keys() - self.keys.controls.pools.keys():
+            self._stated_limits.forget(name)
+        self._to_review = list(self.keys.states.values())
+
     # --- requests
 
     def acquire(
@@ -190,10 +222,10 @@ class LockManager:
             except ValueError:
                 self._replies.unsupported(waiter, keys[0])
                 return
-            key, waiter.first_us, weight = keys[0], first_us, 1
+            key, waiter.first_us, weight, needs_pool = keys[0], first_us, 1, False
             if options is not None:
-                weight = options.weight
-                if weight != 1 and not self.weights_allowed:
+                weight, needs_pool = options.weight, options.pool
+                if (weight != 1 and not self.weights_allowed) or (needs_pool and not self.pools_allowed):
                     self._replies.unsupported(waiter, key)
                     return
                 waiter.holds, waiter.note = options.holds, options.note
@@ -202,10 +234,12 @@ class LockManager:
                 age_ns = session.age_ns(first_us, now_us, read_ns)
                 waiter.began_ns = read_ns - min(age_ns, AGE_MAX_NS)
                 self._stats.give_ups.renew(first_us, key)
-            if limit or len(keys) > 1 or weight != 1:
+            if limit or len(keys) > 1 or weight != 1 or needs_pool:
                 other_limits = options is not None and options.other_limits
-                waiter.group = Group(tuple(keys), limit, other_limits, weight)
-                valid = valid and is_valid_group(keys, limit, weight)
+                waiter.group = Group(tuple(keys), limit, other_limits, weight, needs_pool)
+                valid = (
+                    valid and is_valid_group(keys, limit, weight) and (limit == PERMITS_MAX or not needs_pool)
+                )
         elif (
             op == frames.ACQUIRE
             and (other := frames.ownerless_key(owner, key))
@@ -264,7 +298,8 @@ class LockManager:
             self._replies.timeout(postponed.waiter, postponed.key, "cancelled_waiting")
         waiter = self._waiters.by_owner.get(request.owner_id)
         if isinstance(waiter, Waiter) and self._is_only_queued(waiter, request):
-            self._rush.gave_up(waiter, now_ns)
+            if not self.keys.controls.paused_key(waiter, key):
+                self._rush.gave_up(waiter, now_ns)
             # Only here. A cancel on another session cleans up after a lost connection, and its call may go on.
             if waiter.wait_ms:
                 self._stats.give_ups.add(waiter, key, now_ns, cancelled=True)
@@ -467,6 +502,7 @@ class LockManager:
             due_ns <= self._now_ns
             or self._ended_sessions
             or self._waiters.unblocked
+            or self._to_review
             or self.barriers.ready
             or self._cancellations.unfinished
             or expiry.more
@@ -486,6 +522,8 @@ class LockManager:
             due_ns = min(due_ns, self._passing.next_due_ns)
         if self.pauses.keys:
             due_ns = min(due_ns, next(iter(self.pauses.keys.values())))
+        if self.renewals.by_key:
+            due_ns = min(due_ns, self.renewals.next_due_ns())
         return due_ns
 
     @property
@@ -515,6 +553,10 @@ class LockManager:
             self._scheduler.end_wait(waiter, now_ns)
         self._settle_touched(self.pauses.end_due(now_ns, KEYS_PER_SLICE), now_ns)
         self.lost_clients.run_due(now_ns)
+        self.renewals.run_due(now_ns, TIMEOUTS_PER_SLICE)
+        if self._to_review:
+            self._waiters.unblocked.update(dict.fromkeys(self._to_review[-KEYS_PER_SLICE:]))
+            del self._to_review[-KEYS_PER_SLICE:]
         self._settle_unblocked(now_ns)
         if self._inspections.open:
             self._inspections.run_due(now_ns, self.proposals.wall_ms)
@@ -609,9 +651,34 @@ class LockManager:
     def longest_wait_ns(self, now_ns: int, *, limited: bool = False) -> int:
         """Return how long the oldest queued call has waited, or 0 if there is none.
 
-        `limited` skips the calls that may wait for more than 254 s, as the standbys of an election do.
+        `limited` skips the calls for paused keys, and those that may wait for more than 254 s, as standbys do.
         """
-        return now_ns - self._waiters.oldest_began_ns(now_ns, limited=limited)
+
+        def counts(waiter: Waiter) -> bool:
+            assert waiter.state is not None
+            return not (
+                limited and (waiter.is_long_call or self.keys.controls.paused_key(waiter, waiter.state.key))
+            )
+
+        return now_ns - self._waiters.oldest_began_ns(now_ns, counts)
+
+    def pause_of(self, key: bytes) -> Pause | None:
+        """Return an operator's pause that covers a key."""
+        return self.keys.controls.pause_of(key)
+
+    def stated_limits(self, name: bytes, now_ns: int) -> list[StatedLimit]:
+        """Return some clients that state a limit for a semaphore: its waiters, and its recent callers or its holders.
+
+        A pool's holders have the pool's limit in the table, so only a name that is no pool yet lists them.
+        """
+        found = self._stated_limits.recent(name, now_ns)
+        for view in self.queue_page(name, None, views.EXAMINED_MAX).queue:
+            if not view.needs_pool:
+                found.append(StatedLimit(view.name, view.token_name, view.limit))
+        if name in self._table.held.semaphores and name not in self.keys.controls.pools:
+            for held in islice(self._table.held.semaphores[name].permits.values(), views.EXAMINED_MAX):
+                found.append(StatedLimit(held.name, held.token_name, held.limit))
+        return sorted(set(found), key=lambda caller: (caller.limit, caller.name))[:CALLERS_MAX]
 
     def waiting_for(self, key: bytes) -> int:
         """Return the length of a key's queue."""

@@ -59,10 +59,15 @@ class Group:
     - A reader has the limit SHARED. It shares its key with other readers, and queues together with locks and key sets.
     """
 
-    __slots__ = ("keys", "limit", "other_limits", "waiters", "weight")
+    __slots__ = ("keys", "limit", "needs_pool", "other_limits", "waiters", "weight")
 
     def __init__(
-        self, keys: tuple[bytes, ...], limit: int, other_limits: bool = False, weight: int = 1
+        self,
+        keys: tuple[bytes, ...],
+        limit: int,
+        other_limits: bool = False,
+        weight: int = 1,
+        needs_pool: bool = False,
     ) -> None:
         self.keys = keys
         self.limit = limit
@@ -70,6 +75,8 @@ class Group:
         """The request queues although the semaphore is in use with another limit."""
         self.weight = weight
         """How many permits the request takes. Only a semaphore's can be above 1."""
+        self.needs_pool = needs_pool
+        """The caller relies on the limit that the cluster stores, so `limit` is only the largest possible one."""
         self.waiters: list[Waiter] = []
         """While queued: the request's waiter on the first key, then a copy of it on each other key."""
 

@@ -28,6 +28,7 @@ class ManagerSession:
         "name",
         "out",
         "queued",
+        "reads_explanations",
         "reads_queue_full",
         "releases",
         "rights",
@@ -43,6 +44,8 @@ class ManagerSession:
         """The name from the client's `H` frame, at most 64 bytes; empty until then."""
         self.reads_queue_full = False
         """The client has said that it understands the reply `F`."""
+        self.reads_explanations = False
+        """The same for `Z`."""
         self.heard_ns = 0
         """When the node last read input from it."""
         self.liveness = UNCHECKABLE

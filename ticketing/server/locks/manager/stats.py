@@ -33,6 +33,8 @@ COUNTERS = (
     "busy_inspections",
     "busy_range",
     "busy_clock",
+    "busy_paused",  # a try-acquire of a paused key, or one waiter too many for paused keys
+    "busy_pool",  # the pool has too few slots in service for the request
     "busy_session",
     "busy_key",
     "busy_waiters",
@@ -96,7 +98,7 @@ class LockStats:
         self.key_refusals: dict[bytes, int] = {}
         """The waiting time, timeouts and refusals of each key since the node's housekeeping last emptied them."""
         self.key_failed_waits: dict[bytes, int] = {}
-        """The same for timeouts after a limited wait. A try-acquire and a standby expect theirs."""
+        """The same for timeouts after a limited wait. A try-acquire, a standby and a paused key expect theirs."""
         self.silent_clients: deque[tuple[ManagerSession, bytes]] = deque(maxlen=SILENT_CLIENTS_MAX)
         """The sessions that no event has reported yet, each with the key that first skipped one of its waiters."""
         self.waits = Durations()
@@ -105,10 +107,10 @@ class LockStats:
         """Time from a grant to the proposal that ends it, for any reason."""
         self.give_ups = GiveUps()
 
-    def timed_out(self, waiter: Waiter, key: bytes) -> None:
+    def timed_out(self, waiter: Waiter, key: bytes, paused: bool = False) -> None:
         """Count a call that has ended with a timeout, for its key and for the history."""
         add_count(self.key_timeouts, key, 1)
-        if waiter.has_limited_wait:
+        if waiter.has_limited_wait and not paused:
             add_count(self.key_failed_waits, key, 1)
         if waiter.wait_ms:
             self.give_ups.add(waiter, key, waiter.due_ns, cancelled=False)

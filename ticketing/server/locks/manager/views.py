@@ -37,6 +37,8 @@ class WaiterView(NamedTuple):
     """A semaphore's limit, SHARED for a reader, otherwise 0."""
     note: str = ""
     weight: int = 1
+    needs_pool: bool = False
+    """The caller has stated no limit, so `limit` is only the largest possible one."""
 
 
 class QueuePage(NamedTuple):
@@ -97,6 +99,7 @@ def view_of(waiter: Waiter) -> WaiterView:
         waiter.limit,
         waiter.note,
         waiter.weight,
+        waiter.group is not None and waiter.group.needs_pool,
     )
 
 
@@ -122,10 +125,10 @@ def longest_queues(waiters: WaitQueues, limit: int) -> list[QueueView]:
 
 
 def blocked_by(held: HeldKeys, keys: ActiveKeys, key: bytes) -> bytes | None:
-    """Return the held key that the first waiter of a key without holders is waiting for, perhaps through other sets."""
+    """Return the held or paused key for which a free key's first waiter is waiting, perhaps through other sets."""
     found = [key]
     for each in islice(found, BLOCKERS_MAX):
-        if each in held or each in held.semaphores:
+        if each in held or each in held.semaphores or keys.controls.pause_of(each) is not None:
             return None if each == key else each
         state = keys.states.get(each)
         if state is not None and state.first is not None and state.first.group is not None:

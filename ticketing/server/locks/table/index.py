@@ -45,6 +45,8 @@ class HeldKeys:
         """The sum of their weights."""
         self.weighted = 0
         """How many of them have a weight above 1."""
+        self.outgrown = 0
+        """The number of pools that have more permits in use than the limit under which a holder was granted."""
         self.readers = 0
         self.shared_keys = 0
         """The number of keys that readers hold."""
@@ -81,6 +83,10 @@ class HeldKeys:
     def taken_slots(self, name: bytes) -> int:
         """Return the mask of the slots that a name's permits or readers hold."""
         return self.semaphores[name].taken if name in self.semaphores else 0
+
+    def takes_permits(self, name: bytes) -> bool:
+        """Return whether no lock, key set or reader holds a name."""
+        return self.semaphores[name].limit != SHARED if name in self.semaphores else name not in self
 
     def can_grant(
         self, keys: tuple[bytes, ...], limit: int, weight: int = 1, *, any_limit: bool = True
@@ -133,7 +139,7 @@ class HeldKeys:
         held.newer = end
         newest.newer = end.older = held
         if SEPARATOR in held.label:
-            add_count(self.by_token_name, held.token_name, len(held.stored_keys))
+            add_count(self.by_token_name, held.token_name, len(held.stored_keys) * held.weight)
 
     def _split_up(self) -> None:
         whole, self._parts[0], self._split = self._parts[0], {}, True
@@ -154,7 +160,7 @@ class HeldKeys:
         after.older = before
         held.older = held.newer = DETACHED
         if SEPARATOR in held.label:
-            add_count(self.by_token_name, held.token_name, -len(held.stored_keys))
+            add_count(self.by_token_name, held.token_name, -len(held.stored_keys) * held.weight)
 
     def add_group(self, held: GroupRecord) -> None:
         """Insert a key set, a permit or a reader."""
@@ -172,7 +178,10 @@ class HeldKeys:
 
     def _count_holder(self, held: GroupRecord, change: int) -> None:
         weight = held.weight
-        self.semaphores[held.keys[0]].limits.add(held.limit, change * weight)
+        limits = self.semaphores[held.keys[0]].limits
+        was_outgrown = limits.used > limits.smallest
+        limits.add(held.limit, change * weight)
+        self.outgrown += int(limits.used > limits.smallest) - int(was_outgrown)
         if held.shared:
             self.readers += change
         else:

@@ -6,12 +6,12 @@ from heapq import heappop, heappush
 import msgspec
 
 from ticketing.common.units import RATE_PER_MILLE
-from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group, parse_mask
+from ticketing.protocol.fields import LEASE_MAX, SHARED, TOKEN_LIMIT, is_valid_group, parse_mask
 from ticketing.server.locks.table.cancelled_owners import CancelledOwners
 from ticketing.server.locks.table.record import DETACHED, GroupRecord, LockRecord, WeightedRecord, permit_key
 from ticketing.server.locks.table.semaphore import lowest_slot
 from ticketing.server.locks.table.snapshot import HeldRecord
-from ticketing.server.locks.table.snapshot_header import SNAPSHOT_FORMATS, SnapshotHeader
+from ticketing.server.locks.table.snapshot_header import POOL_FORMAT, SNAPSHOT_FORMATS, SnapshotHeader
 from ticketing.server.locks.table.table import ADMIN_IDS_MAX, LockTable
 
 _decoder = msgspec.msgpack.Decoder(list[HeldRecord])
@@ -34,6 +34,7 @@ class SnapshotLoader:
         "_extended",
         "_last_token",
         "_merging",
+        "_outgrown",
         "_receipt_ns",
         "_sender_clock_ns",
         "_table",
@@ -56,6 +57,7 @@ class SnapshotLoader:
         table.admin_ids = dict.fromkeys(header.admin_ids)
         self._table = table
         self._count = header.count
+        self._outgrown = header.format == POOL_FORMAT
         self._receipt_ns = receipt_ns
         self._sender_clock_ns = sender_clock_ns
         self._last_token = 0
@@ -122,10 +124,11 @@ class SnapshotLoader:
         except ValueError as error:
             raise BadSnapshot(f"invalid key set or permit {held.key!r}") from error
         held.key = permit_key(held.keys[0], held.slot) if held.limit else held.keys[0]
+        in_pool = self._outgrown and held.limit not in (0, SHARED) and index.takes_permits(held.keys[0])
         if (
             not _is_well_formed(held)
             or index.taken_slots(held.keys[0]) & (held.mask or 1 << held.slot)
-            or not index.can_grant(held.keys, held.limit, held.weight)
+            or not (in_pool or index.can_grant(held.keys, held.limit, held.weight))
         ):
             raise BadSnapshot(f"invalid or overlapping key set or permit {held.key!r}")
         index.add_group(held)

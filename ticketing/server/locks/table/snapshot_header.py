@@ -5,7 +5,9 @@ import msgspec
 SNAPSHOT_FORMAT = 1
 WEIGHTED_FORMAT = 4
 """Written only while a weighted grant is held. The record of such a grant also has a mask of slots."""
-SNAPSHOT_FORMATS = (SNAPSHOT_FORMAT, 2, 3, WEIGHTED_FORMAT)
+POOL_FORMAT = 5
+"""Written only while a pool has outgrown the limit of one of its holders, which is damage in any other format."""
+SNAPSHOT_FORMATS = (SNAPSHOT_FORMAT, 2, 3, WEIGHTED_FORMAT, POOL_FORMAT)
 """The first three have the same layout. Formats 2 and 3 are only read, because a saved state may have them."""
 
 

@@ -21,6 +21,7 @@ from ticketing.server.locks.commands import (
     Extend,
     Grant,
     GrantAnyLimit,
+    GrantPooled,
     LockCommand,
     RaiseTokens,
     Revoke,
@@ -41,7 +42,12 @@ from ticketing.server.locks.table.record import (
 )
 from ticketing.server.locks.table.semaphore import lowest_free, lowest_slot
 from ticketing.server.locks.table.snapshot import SnapshotReader
-from ticketing.server.locks.table.snapshot_header import SNAPSHOT_FORMAT, WEIGHTED_FORMAT, SnapshotHeader
+from ticketing.server.locks.table.snapshot_header import (
+    POOL_FORMAT,
+    SNAPSHOT_FORMAT,
+    WEIGHTED_FORMAT,
+    SnapshotHeader,
+)
 
 NO_EFFECT: Final = -1
 """The outcome of a command whose condition failed."""
@@ -191,9 +197,15 @@ class LockTable:
     def _grant(self, grant: Grant, stamp_ns: int) -> int:
         keys, limit, weight = grant.keys, grant.limit, grant.weight
         assert is_valid_group(keys, limit, weight), grant
-        if not self.held.can_grant(keys, limit, weight, any_limit=isinstance(grant, GrantAnyLimit)):
+        if isinstance(grant, GrantPooled):
+            disabled = sum([1 << slot for slot in grant.disabled])
+            mask = lowest_free(self.held.taken_slots(keys[0]) | disabled, weight)
+            if mask >> limit or not self.held.takes_permits(keys[0]):
+                return NO_EFFECT
+        elif not self.held.can_grant(keys, limit, weight, any_limit=isinstance(grant, GrantAnyLimit)):
             return NO_EFFECT
-        mask = lowest_free(self.held.taken_slots(keys[0]), weight)
+        else:
+            mask = lowest_free(self.held.taken_slots(keys[0]), weight)
         slot = lowest_slot(mask)
         key = permit_key(keys[0], slot) if limit else keys[0]
         new = self._new_group(key, grant, stamp_ns, mask if weight > 1 else 0)
@@ -324,6 +336,8 @@ class LockTable:
         """Capture the current state for reading in slices."""
         cancelled, admin_ids = self.cancelled.to_bytes(), tuple(self.admin_ids)
         format_number = WEIGHTED_FORMAT if self.held.weighted else SNAPSHOT_FORMAT
+        if self.held.outgrown:
+            format_number = POOL_FORMAT
         header = SnapshotHeader(format_number, self.next_token, self.held.count, cancelled, admin_ids)
         return SnapshotReader(self.held, self, header)
 

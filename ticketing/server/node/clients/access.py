@@ -7,6 +7,9 @@ from ticketing.protocol.rights import Rights
 from ticketing.server.node.request_decoder import Request
 from ticketing.server.node.session import ClientSession
 
+PREFIXES_LISTED_MAX = 8
+"""So many of the longest prefixes fit into an explanation."""
+
 
 class SessionAccess:
     """Gives each session the rights of its client token.
@@ -84,6 +87,8 @@ class SessionAccess:
         elif op in frames.INTRODUCTIONS or rights.allows(key):
             return b""
         self.denied[rights.name] = self.denied.get(rights.name, 0) + 1
+        if session.reads_explanations and op in (frames.W, frames.INSPECT):
+            return _describe_scope(rights, ident, key) + frames.encode_denied(ident, key)
         if session.reads_denied or op == frames.INSPECT:
             return frames.encode_denied(ident, key)
         # An older client would drop the session on `D`, and with it all other open requests.
@@ -113,6 +118,12 @@ class SessionAccess:
         for (_, name), sessions in self._sessions.items():
             counts[name] = counts.get(name, 0) + len(sessions)
         return counts
+
+
+def _describe_scope(rights: Rights, ident: int, key: bytes) -> bytes:
+    listed = b" ".join(rights.prefixes[:PREFIXES_LISTED_MAX]).decode()
+    scope = frames.Explanation(frames.Cause.OUT_OF_SCOPE, key, len(rights.prefixes), rights.name, listed)
+    return frames.encode_explanation(ident, scope)
 
 
 def _update(sessions: list[ClientSession], rights: Rights) -> list[ClientSession]:

@@ -142,6 +142,7 @@ class Clients:
                 exact_waits=True,
                 queue_full=True,
                 weights=True,
+                controls=True,
                 standalone=self._settings.standalone,
                 cluster_id=self._settings.cluster_id,
                 domain=self._domain,

@@ -256,11 +256,13 @@ class Requests:
         )
 
     def _introduce(self, session: ClientSession, op: int, text: bytes) -> None:
-        """Record what a client says about itself with `H`, `F` or `O`."""
+        """Record what a client says about itself with `H`, `F`, `Z` or `O`."""
         if op == frames.HELLO:
             session.name = _display_name(text)
         elif op == frames.READS_QUEUE_FULL:
             session.reads_queue_full = True
+        elif op == frames.EXPLANATION:
+            session.reads_explanations = True
         elif not session.learns_members:  # A repeat gets no reply, so that two bytes cannot cost hundreds.
             session.learns_members = True
             self._output.append(session, self.members)

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from ticketing.common.units import SECOND
-from ticketing.protocol.releases import WEIGHTS
+from ticketing.protocol.releases import FINISHED, WEIGHTS
 from ticketing.protocol.reports.audit import UNFIT, Code
 from ticketing.protocol.reports.models import AuditAction
 from ticketing.server.locks.manager.manager import LockManager
@@ -97,6 +97,7 @@ class Leadership:
         """Let this term's lock manager, if there is one, grant what the version in force allows."""
         if self.leader is not None:
             self.leader.lock_manager.weights_allowed = self._local.cluster_version >= WEIGHTS
+            self.leader.lock_manager.pools_allowed = self._local.cluster_version >= FINISHED
 
     def sync(self, member: MemberState, now_ns: int) -> bool:
         """Match the leader state and the sessions to Raft's role. Return whether deferred requests remain."""

@@ -7,6 +7,7 @@ from tests.server.locks.manager.steps import release, replies, take
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights
+from ticketing.server.locks.controls import Controls, Pause
 from ticketing.server.locks.manager.granting import nested_requests
 from ticketing.server.locks.manager.manager import ManagerLimits
 from ticketing.server.locks.manager.session import ANSWERING
@@ -347,7 +348,7 @@ def test_last_chance_overrides_only_the_doubt_about_the_client(harness, client, 
     harness.wait(1)
     manager.gate_open = obstacle != "closed gate"
     if obstacle == "pause":
-        manager.pauses.pause_for_renewal(b"k", harness.now)
+        manager.set_controls(Controls(keys={"k": Pause()}))
     elif obstacle == "cancel":
         harness.cancel(client, 2)
     assert replies(harness, doubted) == (["T2"] if obstacle else ["G2"])

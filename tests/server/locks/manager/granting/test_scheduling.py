@@ -117,39 +117,6 @@ def test_try_acquire_during_the_pause_yields_to_a_returning_waiter(client, retur
     assert replies(harness, client) == expected
 
 
-def test_head_keeps_its_position_while_it_renews_the_longest_wait(harness, client):
-    token = harness.hold(client, 1, lease=250)
-    harness.want(client, 2, wait=255)
-    harness.wait(200)
-    harness.extend(client, token)
-    harness.want(client, 3, wait=255)
-    replies(harness, client)
-    harness.wait(55)
-    harness.release(client, token)
-    assert replies(harness, client) == ["T2", f"R{token}"]
-    harness.want(client, 4, age_ms=255_000)
-    harness.wait(0.3)
-    assert replies(harness, client) == ["G4"]
-
-
-@pytest.mark.parametrize(
-    ("returns", "gap_s", "pauses"), [(False, 1, False), (True, 1, True), (False, 11, True)]
-)
-def test_callers_that_give_up_after_the_longest_wait_do_not_keep_a_key_paused(client, returns, gap_s, pauses):
-    harness = Harness(gate=False)
-    harness.want(client, 1, wait=255)
-    harness.wait(gap_s)
-    harness.want(client, 2, wait=255)
-    harness.wait(255 - gap_s)
-    assert replies(harness, client) == ["T1"]
-    if returns:
-        harness.want(client, 3, wait=1, wait_ms=500, age_ms=255_000)
-    for seconds in (0.3, gap_s):
-        harness.wait(seconds)
-        harness.run()
-    assert (b"k" in harness.lock_manager.pauses.keys) == pauses
-
-
 # --- key sets
 
 

@@ -7,10 +7,11 @@ import pytest
 from tests.server.locks.manager.harness import BUDGET, OWNER, Client, Harness
 from tests.server.locks.table.snapshots import load, read_all
 from ticketing.protocol import frames
-from ticketing.protocol.fields import SHARED
+from ticketing.protocol.fields import PERMITS_MAX, SHARED
 from ticketing.protocol.rights import FULL_RIGHTS, Rights
 from ticketing.server.locks.codec import decode_commands, encode_commands, size_of
 from ticketing.server.locks.commands import ChangeOwner, Grant, Revoke
+from ticketing.server.locks.controls import Controls, Decision, Pause, Pool
 from ticketing.server.locks.manager.queues.key_lists import queue_from
 from ticketing.server.locks.manager.views import version_of
 from ticketing.server.locks.table.record import GroupRecord
@@ -31,6 +32,7 @@ STEPS = {
     "budget": 3,
     "snapshot": 2,
     "new_term": 1,
+    "control": 5,
 }
 
 
@@ -43,6 +45,10 @@ class Run:
         self.rng = Random(seed)
         self.tokens = TOKENS if seed % 3 == 0 else TOKENS[:1]
         self.harness = Harness()
+        self.has_operator = seed % 2 == 0
+        self.controls = Controls()
+        self.usable = {}
+        """For each grant of a pool: the slots that it may get, as the controls stood at its proposal."""
         self.clients = [self.connect() for _ in range(3)]
         self.requests = {}
         self.weights = {}
@@ -84,11 +90,42 @@ class Run:
                     assert run.manager.gate_open
                     for key in keys:
                         assert key not in run.manager.pauses.keys
+                        assert not run.is_paused(key)
                         in_order = all(run.requests[other.owner][3] >= order for other in run.queue(key))
                         assert in_order or change.owner in run.nested, "overtaken"
+                    run.check_pool(change.owner)
                 super().append(command)
 
         self.manager.proposals._pending = Checked()
+
+    def is_paused(self, key):
+        return key.decode() in self.controls.keys or any(map(key.decode().startswith, self.controls.prefixes))
+
+    def slots_for(self, owner):
+        """Return the slots that a request may get, or None if no pool is involved."""
+        _, keys, limit, _ = self.requests[owner]
+        pool = self.controls.pools.get(keys[0].decode())
+        if pool is None or not 0 < limit < SHARED:
+            return set() if limit == PERMITS_MAX else None
+        return set(range(min(limit, pool.limit))) - pool.disabled.keys()
+
+    def check_pool(self, owner):
+        if (slots := self.slots_for(owner)) is not None:
+            self.usable[owner] = slots, self.controls.pools[self.requests[owner][1][0].decode()].limit
+
+    def control(self):
+        rng = self.rng
+        if self.has_operator:
+            pool = Pool(
+                limit=rng.randint(1, 7),
+                disabled=dict.fromkeys(rng.sample(range(6), rng.randint(0, 2)), Decision()),
+            )
+            self.controls = Controls(
+                pools={"s": pool} if rng.random() < 0.8 else {},
+                keys={rng.choice("abcs"): Pause()} if rng.random() < 0.3 else {},
+                prefixes={rng.choice(("", "a", "b")): Pause()} if rng.random() < 0.15 else {},
+            )
+            self.manager.set_controls(self.controls)
 
     def acquire(self):
         rng, number = self.rng, len(self.requests) + 1
@@ -99,15 +136,21 @@ class Run:
             else rng.sample(NAMES[: rng.choice((3, 3, 4))], rng.randint(1, 3))
         )
         wait, client = rng.choice((0, 1, 3, 255)), rng.choice(self.clients)
+        pool = self.has_operator and 0 < limit < SHARED and rng.random() < 0.5
         age_ms = rng.choice((0, 0, 500, 4_000)) if wait else 0
-        self.requests[OWNER + number] = client, keys, limit, (self.harness.now - age_ms * 10**6, number)
+        self.requests[OWNER + number] = (
+            client,
+            keys,
+            PERMITS_MAX if pool else limit,
+            (self.harness.now - age_ms * 10**6, number),
+        )
         weight = rng.randint(1, limit) if 0 < limit < SHARED and rng.random() < 0.6 else 1
         self.weights[OWNER + number] = weight
         holds = [held.token for held in self.harness.table.held.values() if rng.random() < 0.15]
         if holds:
             self.nested.add(OWNER + number)
         options = {"age_ms": age_ms, "holds": holds[:32] or None, "other_limits": rng.random() < 0.5}
-        options["weight"] = weight
+        options |= {"weight": weight, "pool": pool}
         self.harness.want(
             client, number, b" ".join(keys), limit=limit, wait=wait, lease=rng.choice((2, 250)), **options
         )
@@ -155,8 +198,18 @@ class Run:
             data = encode_commands(commands)
             assert len(data) <= 4 + sum(map(size_of, commands))
             self.replica.apply(decode_commands(data), 0)
+            first = self.harness.table.next_token
             self.harness.commit()
+            for held in self.harness.table.held.values():
+                if held.token >= first and held.owner in self.usable:
+                    slots, limit = self.usable[held.owner]
+                    assert set(held.slots) <= slots
+                    assert self.permits_up_to(held) <= limit
             assert self.replica.checksum() == self.harness.table.checksum()
+
+    def permits_up_to(self, held):
+        permits = self.harness.table.held.semaphores[held.keys[0]].permits.values()
+        return sum(other.weight for other in permits if other.token <= held.token)
 
     def reply(self):
         self.harness.barrier()
@@ -199,6 +252,7 @@ class Run:
         while self.harness.log:
             self.commit()
         self.harness = Harness(table=self.harness.table, now=self.harness.now, new_term=True)
+        self.manager.set_controls(self.controls)
         self.clients = [self.connect() for _ in range(3)]
         self.watch_proposals()
 
@@ -224,8 +278,11 @@ class Run:
             for key in keys:
                 sharers = [other for other in records if key in names_of(other)]
                 limits = {self.requests[other.owner][2] for other in sharers}
-                assert limits == {limit} or limits <= {2, 3, 5}
-                assert sum(self.weights[other.owner] for other in sharers) <= max(1, limit)
+                assert limits == {limit} or limits <= {2, 3, 5, PERMITS_MAX}
+                if not any(other.owner in self.usable for other in sharers) and not (
+                    self.has_operator and key == b"s"
+                ):
+                    assert sum(self.weights[other.owner] for other in sharers) <= max(1, limit)
                 slots = [slot for other in sharers for slot in other.slots]
                 assert len(set(slots)) == len(slots)
             if 0 < limit < SHARED:
@@ -233,7 +290,9 @@ class Run:
                 assert held.slots[-1] < limit
         for rights in self.tokens[1:]:
             count = sum(
-                len(names_of(held)) for held in records if self.requests[held.owner][0].rights == rights
+                len(names_of(held)) * self.weights[held.owner]
+                for held in records
+                if self.requests[held.owner][0].rights == rights
             )
             assert self.replica.held.by_token_name.get(rights.name, 0) == count <= rights.max_held
             assert self.manager.waiting_by_token_name.get(rights.name, 0) <= rights.max_waiting
@@ -243,13 +302,27 @@ class Run:
         if (
             manager.gate_open
             and self.allowed[0]
-            and not (harness.log or manager.proposals.has_pending or manager.pauses.keys)
+            and not (
+                harness.log or manager.proposals.has_pending or manager.pauses.keys or manager.renewals.by_key
+            )
         ):
             for key in NAMES:
                 for head in self.queue(key)[:1]:
                     _, keys, limit, _ = self.requests[head.owner]
                     first = all(self.queue(each)[0].owner == head.owner for each in keys)
-                    assert not (first and harness.table.held.can_grant(tuple(keys), limit, head.weight))
+                    assert not (first and self.fits(head, keys, limit) and not any(map(self.is_paused, keys)))
+
+    def fits(self, waiter, keys, limit):
+        held, slots = self.harness.table.held, self.slots_for(waiter.owner)
+        if slots is None:
+            pool = self.controls.pools.get(
+                keys[0].decode()
+            )  # It also limits readers that were there before it.
+            room = pool is None or held.taken_slots(keys[0]).bit_count() < pool.limit
+            return room and held.can_grant(tuple(keys), limit, waiter.weight)
+        taken = {slot for slot in range(7) if held.taken_slots(keys[0]) >> slot & 1}
+        enough = len(slots - taken) >= waiter.weight
+        return enough and len(taken) + waiter.weight <= self.controls.pools[keys[0].decode()].limit
 
 
 @pytest.mark.costly(quick=6)
@@ -259,6 +332,8 @@ def test_invariants_hold_and_nothing_is_left(seed):
     for name in run.rng.choices(list(STEPS), list(STEPS.values()), k=300):
         run.step(name)
     run.manager.gate_open, run.allowed = True, (BUDGET, BUDGET)
+    run.controls = Controls(pools=run.controls.pools)
+    run.manager.set_controls(run.controls)
     for _ in range(6):
         run.harness.wait(300)
         run.manager.proposals.allow(*run.allowed)
@@ -279,6 +354,7 @@ def test_invariants_hold_and_nothing_is_left(seed):
     ends = manager._ends
     assert not any((ends.names, ends.leaving, ends.followed, ends._certain, manager._postponed.acquires))
     assert not any(client.releases for client in run.clients)
+    assert not any((ends.leaving_slots, held.outgrown, manager.renewals.by_key, manager.renewals._by_call))
     assert not waiters.nested.holding_more
     assert not any(
         (

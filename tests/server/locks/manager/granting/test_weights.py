@@ -254,12 +254,17 @@ def test_a_caller_that_always_holds_permits_passes_for_a_bounded_number_of_round
 # --- limits and reports
 
 
-def test_quotas_and_the_key_limit_count_a_weighted_grant_once(client):
+def test_max_held_counts_permits_and_the_other_limits_count_a_request_once(client):
     harness = Harness(ManagerLimits(keys=2))
-    client.rights = Rights("team", max_held=2, max_waiting=1)
-    take(harness, client, 1, limit=8, weight=6)
+    client.rights = Rights("team", max_held=9, max_waiting=1)
+    token = take(harness, client, 1, limit=8, weight=6)
+    harness.want(client, 9, b"other", limit=8, weight=4)
+    assert replies(harness, client) == ["B9"]
     queue(harness, client, 3, limit=8)
-    assert harness.table.held.by_token_name == harness.lock_manager.waiting_by_token_name == {"team": 1}
+    assert harness.table.held.by_token_name == {"team": 6}
+    assert harness.lock_manager.waiting_by_token_name == {"team": 1}
+    release(harness, client, token)
+    assert harness.table.held.by_token_name == {"team": 3}
 
 
 def test_the_queue_and_the_calls_that_gave_up_show_their_weights(harness, client):

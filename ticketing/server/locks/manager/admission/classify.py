@@ -1,5 +1,6 @@
 """The checks that every acquire passes, and the choice of the case that decides it."""
 
+from ticketing.server.locks.manager.admission.controlled import ControlledAdmission
 from ticketing.server.locks.manager.admission.group import GroupAdmission
 from ticketing.server.locks.manager.admission.plain import ContendedAdmission, FreeKeyAdmission
 from ticketing.server.locks.manager.admission.postponed import Postponed
@@ -8,6 +9,7 @@ from ticketing.server.locks.manager.granting.cancellations import Cancellations
 from ticketing.server.locks.manager.in_flight.group_grants import GroupGrants
 from ticketing.server.locks.manager.leader_changes.pauses import Pauses
 from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
+from ticketing.server.locks.manager.queues.renewals import Renewals
 from ticketing.server.locks.manager.records import RESERVED, Group, Waiter
 from ticketing.server.locks.table.table import LockTable
 
@@ -21,9 +23,11 @@ class Admission:
         keys: ActiveKeys,
         groups: GroupGrants,
         pauses: Pauses,
+        renewals: Renewals,
         cancellations: Cancellations,
         postponed: Postponed,
         refusals: Refusals,
+        controlled: ControlledAdmission,
         free: FreeKeyAdmission,
         contended: ContendedAdmission,
         grouped: GroupAdmission,
@@ -33,6 +37,9 @@ class Admission:
         self._keys = keys
         self._groups = groups
         self._pauses = pauses
+        self._renewals = renewals
+        self._controls = keys.controls
+        self._controlled = controlled
         self._cancelling = cancellations.in_flight
         self._cancelled_by_token = cancellations.by_token_name
         self._reserved = postponed.reserved
@@ -52,6 +59,19 @@ class Admission:
         ):
             self._refusals.cancelled(waiter, key)
             return
+        held_back = False
+        if self._renewals.by_key:
+            if age_ns:
+                self._renewals.renewed(waiter, key)
+            held_back = key in self._renewals.by_key
+        controls = self._controls
+        if waiter.group is not None:
+            controlled = controls.any or waiter.group.needs_pool
+        else:
+            # Hot path: most plain locks meet no control, however many there are.
+            controlled = controls.any and (key in controls.pools or controls.pause_of(key) is not None)
+        if controlled and self._controlled.refuses(waiter, key, age_ns):
+            return
         if self._reserved and self._refusals.keep_order(waiter, key, age_ns):
             return
         if rights.max_held is not None and self._refusals.enforce_max_held(waiter, key, age_ns):
@@ -69,6 +89,7 @@ class Admission:
         held = self._held.get(key)
         shared = held is None and (key in self._held.semaphores or key in groups.pending)
         contended = held is not None or shared or key in keys.states or key in self._pauses.keys
+        contended = contended or controlled or held_back
         if contended and held is None and (limit := groups.conflict(key, None)) is not None:
             self._refusals.conflict(waiter, key, limit, age_ns)
             return

@@ -47,6 +47,28 @@ class QueueLimits:
         self._replies.busy(waiter, key, reason)
         return True
 
+    def enforce_paused_share(
+        self, waiter: Waiter, key: bytes, age_ns: int, free_keys: int, keys_left: int
+    ) -> bool:
+        """Refuse a request for a paused key once half of a shared limit is in use, and return whether it was refused.
+
+        The queues of paused keys only grow, so they would otherwise shut out every other key. A call that was already
+        waiting gets a larger share, so that it keeps its position when it renews its request.
+        """
+        waiters, limits, session = self._waiters, self._limits, waiter.session
+        uses = [
+            (waiters.count + waiters.copies, limits.waiters),
+            (waiters.count_of_session(session), limits.waiters_per_session),
+            (free_keys, free_keys + keys_left),
+        ]
+        if session.rights.max_waiting is not None:
+            uses.append((waiters.by_token_name.get(session.rights.name, 0), session.rights.max_waiting))
+        quarters = 3 if age_ns else 2
+        if all(4 * used < quarters * limit for used, limit in uses):
+            return False
+        self._replies.busy(waiter, key, "busy_paused")
+        return True
+
     def enforce_max_waiting(self, waiter: Waiter) -> None:
         """Remove a queued request and reply `B` if it has taken its client token over the quota."""
         if self._waiters.over_quota(waiter.session, 0):

@@ -30,8 +30,10 @@ from ticketing.server.locks.manager.session import ManagerSession
 class Repeats:
     """A repeat takes over the earlier request's grant if that session has ended. Otherwise the session is probed."""
 
-    def __init__(self, keys: ActiveKeys, waiters: WaitQueues, commands: KeyCommands) -> None:
-        self.probes: list[ManagerSession] = []
+    def __init__(
+        self, keys: ActiveKeys, waiters: WaitQueues, commands: KeyCommands, probes: list[ManagerSession]
+    ) -> None:
+        self.probes = probes
         self._keys = keys
         self._waiters = waiters
         self._commands = commands

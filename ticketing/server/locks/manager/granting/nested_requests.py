@@ -14,6 +14,7 @@ from typing import Final
 
 from ticketing.common.units import MS, NEVER_NS
 from ticketing.protocol.fields import SET_KEYS_MAX
+from ticketing.server.locks.manager.controls import ControlIndex
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import ActiveKey, Waiter
 from ticketing.server.locks.table.record import LockRecord
@@ -35,7 +36,8 @@ class Passing:
     is linked by its client's name.
     """
 
-    def __init__(self, table: LockTable, waiters: WaitQueues) -> None:
+    def __init__(self, table: LockTable, waiters: WaitQueues, controls: ControlIndex) -> None:
+        self._controls = controls
         self.rechecks: OrderedDict[bytes, int] = OrderedDict()
         """The keys to settle again, with the time for each, earliest first."""
         self._table = table
@@ -86,7 +88,9 @@ class Passing:
     def _awaited(self, first: Waiter, state: ActiveKey, now_ns: int) -> dict[Waiter, None]:
         """Return the requests that may pass `first` because it waits for them."""
         # A waiter for one permit needs only one of the holders to finish, so it is never passed.
-        if (first.limit and first.weight == 1) or not first.entries or first is state.try_waiter:
+        # In a pool, it may need the holder of the only slot that it can use.
+        needs_any_holder = first.limit and first.weight == 1 and state.key not in self._controls.pools
+        if needs_any_holder or not first.entries or first is state.try_waiter:
             return {}
         first = first.entries[0]
         self.rechecks.setdefault(state.key, now_ns + RECHECK_NS)
@@ -138,7 +142,10 @@ class Passing:
         used, smallest = waiter.weight, waiter.limit
         for held in permits:
             used, smallest = used + held.weight, min(smallest, held.limit)
-        return used > smallest
+        if waiter.group is None or not (slots := self._controls.slots_for(waiter.group)):
+            return used > smallest
+        free = slots & ~sum([held.mask or 1 << held.slot for held in permits])
+        return free.bit_count() < waiter.weight or used > self._controls.pools[waiter.group.keys[0]].limit
 
     def _search(self, start: Waiter) -> dict[Waiter, None]:
         """Return the waiting requests that `start` waits for, directly or through others."""

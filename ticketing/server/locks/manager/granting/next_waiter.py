@@ -4,12 +4,13 @@ from typing import Final
 
 from ticketing.common.units import MS
 from ticketing.protocol import frames
+from ticketing.server.locks.manager.controls import ControlIndex
 from ticketing.server.locks.manager.granting.lost_clients import LostClients
 from ticketing.server.locks.manager.in_flight.held_quotas import HeldQuotas
-from ticketing.server.locks.manager.leader_changes.pauses import Pauses
 from ticketing.server.locks.manager.output.barriers import BarrierQueue
 from ticketing.server.locks.manager.output.proposals import ProposalBuffer
 from ticketing.server.locks.manager.output.replies import Replies
+from ticketing.server.locks.manager.queues.renewals import Renewals
 from ticketing.server.locks.manager.queues.rush import Rush
 from ticketing.server.locks.manager.queues.wait_queue import WaitQueues
 from ticketing.server.locks.manager.records import TIMEOUT, ActiveKey, Request, Waiter
@@ -30,7 +31,8 @@ class QueueFronts:
 
     def __init__(
         self,
-        pauses: Pauses,
+        controls: ControlIndex,
+        renewals: Renewals,
         waiters: WaitQueues,
         proposals: ProposalBuffer,
         quotas: HeldQuotas,
@@ -39,7 +41,8 @@ class QueueFronts:
         rush: Rush,
         lost: LostClients,
     ) -> None:
-        self._pauses = pauses
+        self._controls = controls
+        self._renewals = renewals
         self._waiters = waiters
         self._cancelling = proposals.cancelling
         self._quotas = quotas
@@ -126,13 +129,18 @@ class QueueFronts:
         """Remove a waiter and reply `B`."""
         self._replies.busy(waiter, self._waiters.remove(waiter).key, reason)
 
+    def refuse_unfit(self, waiter: Waiter) -> None:
+        """Remove a waiter whose pool is gone, or has become too small for it."""
+        self._replies.never_fits(waiter, self._waiters.remove(waiter).key)
+
     def wait_over(self, waiter: Waiter, now_ns: int) -> ActiveKey:
-        """Time a waiter out. After the longest wait it may ask again, so keys at whose front it stood pause for it."""
-        self._rush.gave_up(waiter, now_ns)
-        if waiter.op == frames.W and waiter.has_longest_wait and not waiter.session.ended:
-            for each in waiter.entries:
-                if each.ahead is None and each.state is not None and not self._waiters.skipped.includes(each):
-                    self._pauses.pause_for_renewal(each.state.key, now_ns)
+        """Time a waiter out. After the longest wait it may ask again, so its queue position is kept."""
+        assert waiter.state is not None
+        if not self._controls.paused_key(waiter, waiter.state.key):  # A pause is no sign of a rush.
+            self._rush.gave_up(waiter, now_ns)
+        may_renew = waiter.op == frames.W and waiter.has_longest_wait and not waiter.session.ended
+        if may_renew and not self._waiters.skipped.includes(waiter):
+            self._renewals.keep(waiter, now_ns)
         if waiter.holds is None or now_ns - self._barriers.confirmed_ns <= CONFIRMED_NS:
             return self.time_out(waiter, "timeout")
         # A client that sends options may make no leader check of its own, so `T` must not hide an outage.

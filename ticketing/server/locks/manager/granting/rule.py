@@ -2,12 +2,14 @@
 
 from typing import Final
 
+from ticketing.server.locks.manager.controls import ControlIndex
 from ticketing.server.locks.manager.granting.lost_clients import LAST_CHANCE_VISITS, LostClients
 from ticketing.server.locks.manager.granting.nested_requests import Passing
 from ticketing.server.locks.manager.granting.next_waiter import UNDECIDED, QueueFronts
 from ticketing.server.locks.manager.in_flight.group_grants import GroupGrants
 from ticketing.server.locks.manager.leader_changes.pauses import Pauses
-from ticketing.server.locks.manager.records import ActiveKey, Waiter, max_holders
+from ticketing.server.locks.manager.queues.renewals import Renewals
+from ticketing.server.locks.manager.records import ActiveKey, Waiter
 from ticketing.server.locks.table.record import LockRecord
 
 # Results of `GrantRule.decide`.
@@ -22,9 +24,18 @@ class GrantRule:
     """Decides who is granted a key. It proposes nothing."""
 
     def __init__(
-        self, pauses: Pauses, fronts: QueueFronts, groups: GroupGrants, passing: Passing, lost: LostClients
+        self,
+        controls: ControlIndex,
+        pauses: Pauses,
+        renewals: Renewals,
+        fronts: QueueFronts,
+        groups: GroupGrants,
+        passing: Passing,
+        lost: LostClients,
     ) -> None:
+        self._controls = controls
         self._paused = pauses.keys
+        self._renewals = renewals
         self._fronts = fronts
         self._groups = groups
         self._passing = passing
@@ -34,25 +45,25 @@ class GrantRule:
         """Apply the grant rule to a live waiter. `ending` is a grant that the same command would end.
 
         A request is granted when, on each of its keys:
-        1. the weights of the request and the holders add up to at most the smallest of their limits;
+        1. the weights of the request and the holders fit their limits, or the pool's limit and enabled slots;
         2. the key is not paused, and does not doubt that the request's client is alive; and
-        3. the request is first in the queue, or the first waiter is waiting for the request's caller.
+        3. no lapsed call is ahead, and the request is first, or the first waiter is waiting for the request's caller.
         """
-        limit = max_holders(waiter.limit)
         added = waiter.weight if ending is None else waiter.weight - ending.weight
         entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
         for _, state in entries:
             if state in self._lost.in_doubt and self._lost.holds_back(waiter, state, now_ns):
                 return WAIT
         for _, state in entries:
-            used, smallest = self._groups.occupancy(state)
-            if used + added > min(limit, smallest) or state.key in self._paused:
+            if not self._groups.has_room(waiter, state, added) or self.is_held_back(waiter, state.key):
                 return WAIT
         passed = []
         for entry, state in entries:
             first = self._fronts.first(state, now_ns, ending)
             if first is UNDECIDED:
                 return LATER
+            if self._renewals.by_key and self._renewals.holds_back(waiter, state.key):
+                return WAIT  # Looking for the first waiter has just found one that lapses.
             if first is not entry:
                 if first is None or not self._passing.may_pass(waiter, first, state, now_ns):
                     return WAIT
@@ -60,6 +71,14 @@ class GrantRule:
         for first in passed:
             self._passing.count_round(first)
         return GRANT
+
+    def is_held_back(self, waiter: Waiter, key: bytes) -> bool:
+        """Return whether a request must wait although its key may have room, and it may be first."""
+        return (
+            key in self._paused
+            or (self._controls.any_pause and self._controls.pause_of(key) is not None)
+            or (bool(self._renewals.by_key) and self._renewals.holds_back(waiter, key))
+        )
 
     def sharers_ahead(self, waiter: Waiter) -> list[Waiter]:
         """Return the readers or permits ahead of a waiter, in order, if its key has room for them and for it."""
@@ -82,10 +101,13 @@ class GrantRule:
             return False
         entries = [(entry, entry.state) for entry in waiter.entries if entry.state is not None]
         for entry, state in entries:
-            used, smallest = self._groups.occupancy(state)
-            if used + waiter.weight > min(max_holders(waiter.limit), smallest) or state.key in self._paused:
+            if not self._groups.has_room(waiter, state, waiter.weight) or self.is_held_back(
+                waiter, state.key
+            ):
                 return False
-            if not self._lost.has_last_chance(entry, state, now_ns, sharing=used > 0):
+            if not self._lost.has_last_chance(
+                entry, state, now_ns, sharing=self._groups.occupancy(state)[0] > 0
+            ):
                 return False
         if not self._fronts.check_live(waiter, waiter.due_ns - 1):
             return False
@@ -99,6 +121,10 @@ class GrantRule:
         first = self._fronts.first(state, now_ns) if used < smallest else None
         if first is None or first is UNDECIDED:
             return first
+        if self._controls.never_fits(first):
+            # Its pool has changed since it queued, and it would block everybody. Its removal settles the key again.
+            self._fronts.refuse_unfit(first)
+            return None
         self._passing.forget_searches()
         decision = self.decide(first, now_ns)
         if decision != WAIT:

@@ -46,6 +46,7 @@ class KeyScheduler:
         """The clock gate. While it is closed, no command grants a key."""
         self._held = held
         self._keys = keys
+        self._controls = keys.controls
         self._fronts = fronts
         self._rule = rule
         self._groups = groups
@@ -121,6 +122,12 @@ class KeyScheduler:
                 self._fronts.time_out(waiter, "not_free")
             elif not self.gate_open:
                 self._fronts.refuse(waiter, "busy_clock")
+            elif self._controls.paused_key(waiter, state.key):
+                self._fronts.refuse(waiter, "busy_paused")
+            elif state.key not in self._pauses.keys and self._rule.is_held_back(waiter, state.key):
+                self._fronts.time_out(
+                    waiter, "not_free"
+                )  # A lapsed call is ahead, which can last for seconds.
         if state.free != (held is None) and state.key not in self._ends.leaving:
             keys.set_free(state, held is None)
         if not state.in_flight:
@@ -190,7 +197,9 @@ class KeyScheduler:
         waiter = None
         if not held.plain:
             # A revocation can fail, and a permit's waiter cannot be put back. A set is never handed over.
-            if self.gate_open and held.limit and (request is None or request.kind != REVOKE):
+            # Neither is a pool's permit, because a hand-over would keep its slots and its limit.
+            may_hand_over = held.limit and held.keys[0] not in self._controls.pools
+            if self.gate_open and may_hand_over and (request is None or request.kind != REVOKE):
                 waiter = self._next_for_permit(held, now_ns)
         elif self.gate_open and state.first is not None:
             # Hot path: the rule grants a plain head, because the only holder of its only key is ending.
@@ -200,7 +209,7 @@ class KeyScheduler:
                 and waiter is not UNDECIDED
                 and (
                     waiter.group
-                    or state.key in self._pauses.keys
+                    or self._rule.is_held_back(waiter, state.key)
                     or (state in self._keys.in_doubt and self._keys.doubts(state, waiter.session))
                 )
             ):

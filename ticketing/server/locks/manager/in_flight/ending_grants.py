@@ -23,18 +23,24 @@ class EndingGrants:
         """For each set or permit whose end is in flight, by the record's key: the names whose queues it affects."""
         self.leaving: dict[bytes, int] = {}
         """By name: the total weight of the sets, permits and readers that are certain to end without a hand-over."""
+        self.leaving_slots: dict[bytes, int] = {}
+        """By pool: the mask of the slots of those grants."""
         self.followed: dict[bytes, ActiveKey] = {}
         """By key: the state of an end in flight, after the key's own state has moved on to the next grant."""
         self._quotas = quotas
         self._certain: dict[bytes, int] = {}  # the weight by the record's key
+        self._certain_slots: dict[bytes, int] = {}
 
-    def group_proposed(self, state: ActiveKey, held: LockRecord) -> None:
+    def group_proposed(self, state: ActiveKey, held: LockRecord, pooled: bool) -> None:
         """Record the command that was just proposed to end a set or permit."""
         self.names[held.key] = held.keys
         if _frees(state):
             weight = self._certain[held.key] = held.weight
             for name in held.keys:
                 add_count(self.leaving, name, weight)
+            if pooled:
+                mask = self._certain_slots[held.key] = held.mask or 1 << held.slot
+                add_count(self.leaving_slots, held.keys[0], mask)
 
     def group_applied(self, key: bytes) -> tuple[bytes, ...]:
         """Forget the end of the set or permit that is stored under `key`, and return its names."""
@@ -43,6 +49,8 @@ class EndingGrants:
             weight = self._certain.pop(key)
             for name in names:
                 add_count(self.leaving, name, -weight)
+            if key in self._certain_slots:
+                add_count(self.leaving_slots, names[0], -self._certain_slots.pop(key))
         return names
 
     def is_freeing(self, state: ActiveKey, held: LockRecord | None) -> bool:

@@ -5,7 +5,7 @@ from typing import Final
 
 from ticketing.protocol.fields import SHARED
 from ticketing.server.locks.codec import size_of
-from ticketing.server.locks.commands import Grant, GrantAnyLimit, GrantWeighted
+from ticketing.server.locks.commands import Grant, GrantAnyLimit, GrantPooled, GrantWeighted
 from ticketing.server.locks.counts import add_count
 from ticketing.server.locks.manager.in_flight.ending_grants import EndingGrants
 from ticketing.server.locks.manager.in_flight.held_quotas import HeldQuotas
@@ -51,6 +51,7 @@ class GroupGrants:
         """By name: the limits of its permits or readers in flight."""
         self._held = held
         self._keys = keys
+        self._controls = keys.controls
         self._proposals = proposals
         self._quotas = quotas
         self._ends = ends
@@ -92,7 +93,30 @@ class GroupGrants:
         if key in self.pending:
             limits = self.pending[key]
             used, smallest = used + limits.used, min(smallest, limits.smallest)
+        if self._controls.any and key in self._controls.pools:
+            smallest = self._controls.pools[
+                key
+            ].limit  # It replaces the limits under which the holders were granted.
         return used, smallest
+
+    def has_room(self, waiter: Waiter, state: ActiveKey, added: int) -> bool:
+        """Return whether a key can take `added` more permits for a request, once all in flight is applied."""
+        used, smallest = self.occupancy(state)
+        slots = self._controls.slots_for(waiter.group)
+        if slots is None:
+            return used + added <= min(max_holders(waiter.limit), smallest)
+        key = state.key
+        taken = self._held.taken_slots(key)
+        if key in self._ends.leaving_slots and self.keys_left() > 0:
+            taken &= ~self._ends.leaving_slots[key]
+        # The table chooses the slots, so each permit in flight may take one that this request could use.
+        pending = self.pending[key].used if key in self.pending else 0
+        # After a pool has shrunk, the holders above its limit still count.
+        return used + added <= smallest and pending + added <= (slots & ~taken).bit_count()
+
+    def is_lock(self, name: bytes) -> bool:
+        """Return whether a name is held or awaited as a lock, in a key set or by readers."""
+        return self.conflict(name, Group((name,), 1, other_limits=True)) is not None
 
     def is_shared(self, key: bytes) -> bool:
         """Return whether the name has permits or readers, held or in flight."""
@@ -109,7 +133,11 @@ class GroupGrants:
         Locks, key sets and readers can wait for each other. A semaphore shares its name with none of them.
         """
         asked = _semaphore_limit(group.limit) if group else _NO_SEMAPHORE
-        mixes = asked != _NO_SEMAPHORE and group is not None and group.other_limits
+        mixes = (
+            asked != _NO_SEMAPHORE
+            and group is not None
+            and (group.other_limits or key in self._controls.pools)
+        )
         limits = self._limits_of(key)
         state = self._keys.states.get(key)
         if state is not None and state.first is not None:
@@ -139,7 +167,20 @@ class GroupGrants:
         label = holder_label(waiter.session.name, waiter.session.rights.name, waiter.note)
         keys, limit, wall_ms, waited_ms = group.keys, group.limit, proposals.wall_ms, waiter.waited_ms(now_ns)
         command: Grant
-        if group.weight > 1:
+        if self._controls.any and self._controls.slots_for(group) is not None:
+            pool = self._controls.pools[keys[0]]
+            command = GrantPooled(
+                keys,
+                pool.limit,
+                waiter.owner,
+                waiter.lease,
+                wall_ms,
+                label,
+                waited_ms,
+                group.weight,
+                tuple(pool.disabled),
+            )
+        elif group.weight > 1:
             command = GrantWeighted(
                 keys, limit, waiter.owner, waiter.lease, wall_ms, label, waited_ms, group.weight
             )

@@ -7,7 +7,7 @@ from ticketing.server.locks.table.record import LockRecord
 
 
 class HeldQuotas:
-    """Tracks how many keys each token name will hold once the commands in flight are applied."""
+    """Tracks how many keys and permits each token name will hold once the commands in flight are applied."""
 
     def __init__(self, held: HeldKeys) -> None:
         self.charges: dict[ActiveKey, dict[str, int]] = {}
@@ -41,7 +41,7 @@ class HeldQuotas:
 def _changes(waiter: Waiter | None, ending: LockRecord | None) -> dict[str, int]:
     changes: dict[str, int] = {}
     if waiter is not None:
-        changes[waiter.session.rights.name] = len(waiter.group.keys) if waiter.group else 1
+        changes[waiter.session.rights.name] = waiter.key_count * waiter.weight
     if ending is not None:
-        add_count(changes, ending.token_name, -len(ending.stored_keys))
+        add_count(changes, ending.token_name, -len(ending.stored_keys) * ending.weight)
     return changes

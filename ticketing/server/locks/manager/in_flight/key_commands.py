@@ -143,7 +143,7 @@ class KeyCommands:
         if token_name or SEPARATOR in held.label:
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
         if not held.plain:
-            self._ends.group_proposed(state, held)
+            self._ends.group_proposed(state, held, held.keys[0] in self._keys.controls.pools)
             if waiter is not None:
                 add_count(self._groups.grantees, waiter.owner_id, 1)
                 # The apply settles the queue, without an extra iteration.

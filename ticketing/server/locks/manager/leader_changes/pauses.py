@@ -3,6 +3,8 @@
 For example, A and then B wait for a key when the leader crashes. B reaches the new leader first, and the holder
 releases. Granting the key now would let B pass A. The old leader had reported that the key has waiters, so it stays
 paused for `PAUSE_NS`. A returns meanwhile, its age ranks it first, and it gets the key when the pause ends.
+
+The pauses that an operator sets are in `manager/controls.py`.
 """
 
 from collections import Counter, OrderedDict
@@ -21,8 +23,6 @@ from ticketing.server.locks.table.record import LockRecord
 PAUSE_NS: Final = 250 * MS
 RECONNECT_NS: Final = 3_500 * MS
 """A client that has lost every node dials again within 3.2 s, and then needs a handshake."""
-BACKOFF_NS: Final = 10 * SECOND
-"""How long a key does not pause again after nobody returned. Callers that give up would otherwise keep it paused."""
 WAITED_NS: Final = 50 * MS
 """A call that began this long before the previous leader was last heard from had probably queued there."""
 HEARD_MAX_NS: Final = 5 * SECOND
@@ -38,9 +38,9 @@ class Pauses:
         self.guess_until_ns = 0
         """Until this time, keys that the previous leader did not report may have had waiters too."""
         self._states = keys.states
+        self._controls = keys.controls
         self._waiters = waiters
         self._groups = groups
-        self._backoff: OrderedDict[bytes, int] = OrderedDict()
         self._missing: dict[bytes, Counter[int]] = {}
         """For each paused key whose calls are known: the `first_us` of those that have not returned."""
         self._term_pause_ends_ns = 0
@@ -49,8 +49,6 @@ class Pauses:
         self._reconnecting: dict[bytes, int] = {}
         """The keys whose pause is repeated until this time. One long pause would break the order of `keys`."""
         self._outage_ns = self._reconnected_ns = 0
-
-    # --- after a leader change
 
     def begin_term(
         self, first_token: int, now_ns: int, heard_ns: int, queues: Mapping[bytes, Sequence[int]], exact: bool
@@ -111,7 +109,9 @@ class Pauses:
     def guess_from_end(self, held: LockRecord) -> None:
         """Pause the keys of a grant that ends before `guess_until_ns`, if it may have had waiters."""
         keys, limit = held.keys, held.limit
-        if held.token < self._inherited_below and (not limit or self._groups.is_full(keys[0], limit)):
+        # A pool can have waiters below its limit, because of disabled slots and stated limits.
+        awaited = not limit or keys[0] in self._controls.pools or self._groups.is_full(keys[0], limit)
+        if held.token < self._inherited_below and awaited:
             for key in keys:
                 self.keys.setdefault(key, self.guess_until_ns)
 
@@ -121,27 +121,17 @@ class Pauses:
         if key in self._states:
             self._waiters.unblocked[self._states[key]] = None
 
-    # --- between the requests of one long wait
-
-    def pause_for_renewal(self, key: bytes, now_ns: int) -> None:
-        """Pause a name whose first waiter has timed out and may ask again."""
-        if self._backoff.get(key, 0) <= now_ns:
-            self.keys.setdefault(key, now_ns + PAUSE_NS)
-
     def end_due(self, now_ns: int, limit: int) -> dict[ActiveKey, None]:
         """End up to `limit` pauses that are over, and return the keys to settle."""
-        _pop_due(self._backoff, now_ns, limit)
         resumed: dict[ActiveKey, None] = {}
-        for key, until_ns in _pop_due(self.keys, now_ns, limit):
+        for key, _ in _pop_due(self.keys, now_ns, limit):
             if now_ns < self._reconnecting.get(key, now_ns):
                 self.keys[key] = now_ns + PAUSE_NS
                 continue
-            reconnected = self._reconnecting.pop(key, None) is not None
+            self._reconnecting.pop(key, None)
             self._missing.pop(key, None)
             if state := self._states.get(key):
                 resumed[state] = None
-                if not reconnected and state.first is not None and state.first.read_ns < until_ns - PAUSE_NS:
-                    self._backoff[key] = now_ns + BACKOFF_NS
         return resumed
 
 

@@ -6,6 +6,8 @@ from typing import Final
 from ticketing.common.units import MS
 from ticketing.protocol import frames
 from ticketing.server.locks.counts import add_count
+from ticketing.server.locks.manager.controls import ControlIndex
+from ticketing.server.locks.manager.output import explanations
 from ticketing.server.locks.manager.records import CANCEL, EXTEND, RELEASE, Request, Waiter
 from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.manager.stats import LockStats
@@ -17,7 +19,8 @@ WAITED_MS_MAX: Final = 0xFFFF_FFFF
 class Replies:
     """Writes to `session.out` and lists each such session once in `dirty`. A `reason` is a name from `COUNTERS`."""
 
-    def __init__(self, stats: LockStats, dirty: list[ManagerSession]) -> None:
+    def __init__(self, stats: LockStats, dirty: list[ManagerSession], controls: ControlIndex) -> None:
+        self._controls = controls
         self._stats = stats
         self._dirty = dirty
 
@@ -55,6 +58,14 @@ class Replies:
             frame = encode(waiter.owner, key)
         self.send(waiter.session, frame, "conflict")
 
+    def never_fits(self, waiter: Waiter, key: bytes) -> None:
+        """Reply `J` if the request's pool is missing, or `B` if it is too small."""
+        if key not in self._controls.pools:
+            self.conflict(waiter, key, frames.NO_POOL)
+            return
+        self._explain(waiter.session, explanations.of_small_pool(self._controls, waiter, key))
+        self._refuse(waiter, key, "busy_pool")
+
     def unsupported(self, waiter: Waiter, key: bytes) -> None:
         """Reply `U`."""
         self.send(waiter.session, frames.encode_unsupported(waiter.owner, key), "unsupported")
@@ -62,16 +73,21 @@ class Replies:
     def timeout(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `T`."""
         if reason in ("timeout", "not_free"):
+            paused = self._explain_pause(waiter, key)
             add_count(self._stats.key_wait_ns, key, waiter.wait_ms * MS)
             if waiter.op == frames.W and waiter.has_longest_wait:
                 reason = "lapsed"
                 self._stats.give_ups.lapse(waiter, key)
             else:
-                self._stats.timed_out(waiter, key)
+                self._stats.timed_out(waiter, key, paused)
         self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
 
     def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `B`."""
+        self._explain_pause(waiter, key)
+        self._refuse(waiter, key, reason)
+
+    def _refuse(self, waiter: Waiter, key: bytes, reason: str) -> None:
         add_count(self._stats.key_refusals, key, 1)
         self.send(waiter.session, frames.encode_busy(waiter.owner, key), reason)
 
@@ -84,8 +100,32 @@ class Replies:
 
     def over_quota(self, waiter: Waiter, key: bytes, reason: str) -> None:
         """Reply `B`, and count the refusal for the waiter's token."""
-        add_count(self._stats.quota_refusals, waiter.session.rights.name, 1)
-        self.busy(waiter, key, reason)
+        rights = waiter.session.rights
+        add_count(self._stats.quota_refusals, rights.name, 1)
+        if rights.max_held is not None and waiter.weight > max(1, rights.max_held):
+            explanation = frames.Explanation(frames.Cause.OVER_QUOTA, key, rights.max_held, rights.name)
+            self._explain(waiter.session, frames.encode_explanation(waiter.owner, explanation))
+            self._refuse(waiter, key, reason)
+        else:
+            self.busy(waiter, key, reason)
+
+    def state(self, session: ManagerSession, ident: int, key: bytes, text: bytes) -> None:
+        """Reply `S`, after the key's controls."""
+        if self._controls.any:
+            self._explain(session, explanations.of_key(self._controls, ident, key))
+        self.send(session, frames.encode_state(ident, text), "inspected")
+
+    def _explain_pause(self, waiter: Waiter, key: bytes) -> bool:
+        """Describe the pause of one of the request's keys, and return whether there is one."""
+        paused = self._controls.paused_key(waiter, key)
+        if paused:
+            self._explain(waiter.session, explanations.of_pause(self._controls, waiter.owner, paused))
+        return bool(paused)
+
+    def _explain(self, session: ManagerSession, explanation: bytes) -> None:
+        """The reply must follow at once, because only that lists the session in `dirty`."""
+        if explanation and session.reads_explanations and not session.ended:
+            session.out.append(explanation)
 
     def not_leading(self, waiter: Waiter, key: bytes) -> None:
         """Reply `V`, or `B` to a legacy client, which does not know `V`."""

@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 
+from ticketing.server.locks.manager.controls import ControlIndex
 from ticketing.server.locks.manager.records import ActiveKey
 from ticketing.server.locks.manager.session import NO_SESSION, UNCHECKABLE, ManagerSession
 
@@ -28,6 +29,7 @@ class ActiveKeys:
 
     def __init__(self) -> None:
         self.states: dict[bytes, ActiveKey] = {}
+        self.controls = ControlIndex()
         self.free_count = 0
         """The number of states with `free` set."""
         self.deferred_ends: dict[ActiveKey, None] = OrderedDict()

@@ -5,6 +5,7 @@ Removal clears its links, which lets reference counting free it without the cycl
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from itertools import islice
 
 from ticketing.server.locks.counts import add_count
@@ -175,15 +176,15 @@ class WaitQueues:
 
     # --- lookups; each returned list is a copy, so the caller may remove its waiters
 
-    def oldest_began_ns(self, now_ns: int, *, limited: bool) -> int:
-        """Return when the oldest queued call began, or else `now_ns`. `limited` skips the long calls."""
+    def oldest_began_ns(self, now_ns: int, counts: Callable[[Waiter], bool]) -> int:
+        """Return when the oldest queued call that `counts` began, or else `now_ns`."""
         oldest_ns = now_ns
         for waiter in islice(self._continued, _SCAN_MAX):
-            if waiter.began_ns < oldest_ns and not (limited and waiter.is_long_call):
+            if waiter.began_ns < oldest_ns and counts(waiter):
                 oldest_ns = waiter.began_ns
         for owner_id in islice(self.by_owner, _SCAN_MAX):
             waiter = self.of_owner(owner_id, 1)[0]
-            if not (limited and waiter.is_long_call):
+            if counts(waiter):
                 return min(oldest_ns, waiter.began_ns)
         return oldest_ns
 
