@@ -70,6 +70,7 @@ test("the file's cluster ID counts only with the file's addresses", async (conte
 
 test("a path that names nothing is an error, and selects no other file", async (context) => {
   const here = folderWith(context, { "client.toml": 'addrs = "a"', "empty/other": "" });
+  await assert.rejects(findConfig("", {}, {}, here), { field: "path", value: "(empty)" });
   for (const name of ["clinet.toml", "missing/client.toml", "empty"]) {
     for (const more of [{}, { TICKETING_ADDRS: "b" }]) {
       for (const read of [

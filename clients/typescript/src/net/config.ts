@@ -29,6 +29,15 @@ export async function findConfig(
   env: NodeJS.ProcessEnv = process.env,
   here: string = process.cwd(),
 ): Promise<SettingsSource> {
+  // An unset variable often ends up here, and the working directory may hold another cluster's file.
+  if (path === "") {
+    throw new InvalidInputError(
+      "path",
+      "(empty)",
+      "a client.toml or its directory",
+      "omit it to search for one",
+    );
+  }
   const addrs = overrides.addrs ?? (env.TICKETING_ADDRS || undefined);
   const token = overrides.token ?? (env.TICKETING_TOKEN || undefined);
   const tls = overrides.tls ?? (env.TICKETING_TLS ? tlsMode(env.TICKETING_TLS, here) : undefined);

@@ -45,6 +45,12 @@ final class ConfigFile implements Supplier<Access.Settings> {
   private final @Nullable Path path;
 
   ConfigFile(@Nullable Path given, Map<String, String> environment) {
+    // An unset variable often ends up here, and the working directory may hold another cluster's
+    // file.
+    if (given != null && given.toString().isEmpty()) {
+      throw new InvalidInputException(
+          "path", "", "a client.toml or its directory, and not empty; omit it to search for one");
+    }
     addresses = Access.trim(environment.getOrDefault("TICKETING_ADDRS", ""));
     token = environment.getOrDefault("TICKETING_TOKEN", "");
     tls = Access.trim(environment.getOrDefault("TICKETING_TLS", ""));

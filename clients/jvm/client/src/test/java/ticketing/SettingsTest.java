@@ -160,6 +160,7 @@ class SettingsTest {
 
   @Test
   void aPathThatNamesNothingIsAnErrorAndSelectsNoOtherFile(@TempDir Path folder) throws Exception {
+    assertThrows(InvalidInputException.class, () -> new ConfigFile(Path.of(""), Map.of()));
     Path usable = Files.createDirectory(folder.resolve("ticketing"));
     Files.writeString(usable.resolve("client.toml"), "addrs = 'a'");
     for (Path wrong : List.of(usable.resolve("clinet.toml"), usable.resolve("missing"), folder)) {
