@@ -1,7 +1,15 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
 import type { Answer, Grant } from "./core/decoder.js";
-import { brokerClosed, cutShort, denied, LockTimeoutError, quote, TicketError } from "./core/errors.js";
+import {
+  brokerClosed,
+  cutShort,
+  denied,
+  LockTimeoutError,
+  quote,
+  refuseLateLock,
+  TicketError,
+} from "./core/errors.js";
 import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js";
 import { grantEnd } from "./core/lease.js";
 import type { Stamp } from "./core/table.js";
@@ -94,7 +102,7 @@ const PAUSED: Phase = { name: "paused" };
 export function acquire(client: Client, demand: Demand): Promise<Ticket | undefined> {
   return new Promise((resolve, reject) => {
     demand.signal?.throwIfAborted();
-    if (client.closing) throw brokerClosed();
+    if (client.closing) throw refuseLateLock();
     new Acquisition(client, demand, resolve, reject).start();
   });
 }

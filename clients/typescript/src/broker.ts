@@ -13,6 +13,7 @@ import {
   checkLease,
   checkOptions,
   checkToken,
+  checkWork,
   invalid,
 } from "./core/checks.js";
 import { brokerClosed, LockTimeoutError, TicketError } from "./core/errors.js";
@@ -166,7 +167,7 @@ export class TicketBroker {
   withLock<T>(keys: Keys, options: LockOptions, work: Work<T>): Promise<T>;
   async withLock<T>(keys: Keys, second: LockOptions | Work<T>, third?: Work<T>): Promise<T> {
     const [options, work] = typeof second === "function" ? [{}, second] : [second, third as Work<T>];
-    checkFunction("work", work);
+    checkWork(work);
     return hold(await this.lock(keys, options), work);
   }
 
@@ -183,7 +184,7 @@ export class TicketBroker {
    */
   async once<T>(key: string, options: OnceOptions, work: Work<T>): Promise<OnceResult<T>> {
     checkOptions(options, ["holdMs", "leaseMs", "autoExtendMs", "note", "signal"]);
-    checkFunction("work", work);
+    checkWork(work);
     const { holdMs, ...rest } = options;
     const demand = tryDemand(checkKey(key), { ...rest, confirmRelease: false });
     checkDuration("holdMs", holdMs, 1000, LEASE_S_MAX * 1000);
@@ -205,7 +206,7 @@ export class TicketBroker {
 
   /** Like `withLock`, for `weight` of the `limit` permits of a semaphore. */
   async withSemaphore<T>(name: string, options: SemaphoreOptions, work: Work<T>): Promise<T> {
-    checkFunction("work", work);
+    checkWork(work);
     return hold(await this.semaphore(name, options), work);
   }
 
@@ -227,7 +228,7 @@ export class TicketBroker {
     work: (ticket: Ticket, signal: AbortSignal) => unknown,
   ): Promise<void> {
     checkOptions(options, ["leaseMs", "note", "signal"]);
-    checkFunction("work", work);
+    checkWork(work);
     keepProcessAlive();
     const campaign = () => this.lock(key, { ...options, waitMs: Infinity });
     await lead(this.#client, campaign, work, options.signal).finally(letProcessExit);

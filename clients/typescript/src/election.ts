@@ -1,6 +1,15 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
-import { brokerClosed, CAUSES_MAX, cutShort, messageOf, PASSING, quote, TicketError } from "./core/errors.js";
+import {
+  brokerClosed,
+  CAUSES_MAX,
+  cutShort,
+  messageOf,
+  PASSING,
+  quote,
+  refusedLate,
+  TicketError,
+} from "./core/errors.js";
 import { Reporter } from "./runtime/telemetry.js";
 import { checkingController, onAbort, sleep } from "./runtime/waiting.js";
 import type { Ticket } from "./ticket.js";
@@ -95,9 +104,11 @@ function meaningOf(error: unknown, reasons: readonly unknown[], depth = 0): Mean
   // This is how Node's own functions reject with a signal's reason.
   if (depth === 0 && name === "AbortError" && cause !== undefined && reasons.includes(cause)) return "echo";
   if (cause !== undefined) return meaningOf(cause, reasons, depth + 1) === "failure" ? "failure" : "effect";
-  // Work that asks for a lock after the stop, and wraps the refusal, reports a last step that it could not do.
-  if (error instanceof TicketError)
+  if (error instanceof TicketError) {
+    // A lock that the work asks for after the stop is a last step, which it could not do.
+    if (refusedLate.has(error)) return "failure";
     return cutShort.has(error) || (depth === 0 && error.kind === "closed") ? "effect" : "failure";
+  }
   // The work may have forwarded the stop to another signal.
   return name === "AbortError" || code === "ERR_CANCELED" ? "effect" : "failure";
 }

@@ -55,3 +55,18 @@ test("a bad option takes no marker", async (context) => {
   }
   assert.equal(cluster.served, "");
 });
+
+test("a generator is refused as work, because its body would run after the release", async (context) => {
+  const { broker, cluster } = await connect(context);
+  for (const work of [function* () {}, async function* () {}]) {
+    for (const call of [
+      () => broker.once("key", { holdMs: 1000 }, work as () => unknown),
+      () => broker.withLock("key", work as () => unknown),
+      () => broker.withSemaphore("key", { limit: 2 }, work as () => unknown),
+      () => broker.lead("key", {}, work),
+    ]) {
+      await assert.rejects(call, { field: "work", message: /await using/ });
+    }
+  }
+  assert.equal(cluster.served, "");
+});

@@ -168,7 +168,7 @@ test("leaders that await a drain wait for other tickets, but not for each other"
 });
 
 for (const wrapped of [false, true]) {
-  test(`a refused lock is ${wrapped ? "a failure if the work wraps it" : "a clean stop"}`, async (context) => {
+  test(`a lock that the drain refuses is a failure${wrapped ? ", also if the work wraps it" : ""}`, async (context) => {
     const { broker } = await connect(context);
     const election = broker.lead("key", {}, async () => {
       broker.drain(Infinity);
@@ -176,7 +176,7 @@ for (const wrapped of [false, true]) {
         throw wrapped ? new Error("not saved", { cause }) : cause;
       });
     });
-    await assert.rejects(election, (error: Error) => (error.cause !== undefined) === wrapped);
+    await assert.rejects(election, (error: Error) => error.cause !== undefined);
   });
 }
 

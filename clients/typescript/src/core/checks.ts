@@ -1,5 +1,6 @@
 /** Checks of arguments. They take `unknown`, because JavaScript callers have no compiler. */
 
+import { isGeneratorFunction } from "node:util/types";
 import { InvalidInputError, quote } from "./errors.js";
 import { KEY_BYTES_MAX, LEASE_S_MAX, TOKEN_LIMIT } from "./frames.js";
 
@@ -107,6 +108,18 @@ export function checkFlag(field: string, flag: unknown, fallback: boolean): bool
 
 export function checkFunction(field: string, value: unknown): void {
   if (typeof value !== "function") throw invalid(field, value, "a function");
+}
+
+/** A generator's body would only run after the release. */
+export function checkWork(work: unknown): void {
+  checkFunction("work", work);
+  if (!isGeneratorFunction(work)) return;
+  throw new InvalidInputError(
+    "work",
+    "(a generator function, whose body would run after the release)",
+    "a plain or async function",
+    "take the lock inside the generator with `await using`",
+  );
 }
 
 /** Refuses unknown options, because a misspelt `waitMs` would otherwise select the default without a word. */

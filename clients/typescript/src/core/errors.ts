@@ -156,6 +156,14 @@ export function brokerClosed(): TicketError {
 
 /** The errors of the lock calls that were waiting when their broker began to drain or close. */
 export const cutShort = new WeakSet<TicketError>();
+/** The errors of the lock calls that were made after that. */
+export const refusedLate = new WeakSet<TicketError>();
+
+export function refuseLateLock(): TicketError {
+  const error = brokerClosed();
+  refusedLate.add(error);
+  return error;
+}
 
 export function denied(keys: readonly string[]): TicketError {
   return new TicketError(

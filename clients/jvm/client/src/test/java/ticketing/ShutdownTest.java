@@ -268,6 +268,25 @@ class ShutdownTest extends OnANode {
     assertNull(election.get().getCause());
   }
 
+  @Test
+  void aRefusedLastSaveIsAFailureAlsoIfItIsNotWrapped() throws Exception {
+    CountDownLatch leading = new CountDownLatch(1);
+    Future<TicketException> election =
+        lead(
+            LockRequest.of("shutdown/books"),
+            ticket -> {
+              try {
+                leading.countDown();
+                Thread.sleep(60_000);
+              } finally {
+                leaving.lock("shutdown/ledger").close();
+              }
+            });
+    leading.await();
+    assertTrue(leaving.drain(LONG));
+    assertEquals(TicketException.Kind.CLOSED, ((TicketException) election.get().getCause()).kind());
+  }
+
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void aWrappedLockErrorIsAFailureOnlyIfTheCallFollowedTheStop(boolean lastSave) throws Exception {
