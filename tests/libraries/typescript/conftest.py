@@ -20,6 +20,7 @@ from tests.support.postgres import (
 from ticketing.testing import TemporaryNode
 
 COMPANIONS = (
+    "@electric-sql/pglite@0.6.4",
     "@opentelemetry/api@1.10.0",
     "@opentelemetry/context-async-hooks@3.2.0",
     "@opentelemetry/sdk-metrics@3.2.0",
@@ -35,6 +36,8 @@ COMPANIONS = (
     "kysely@0.29.10",
     "mysql2@3.27.0",
     "node-cron@4.7.0",
+    "postgres@4.4.0",
+    "postgres3@npm:postgres@3.4.13",
     "prisma6@npm:prisma@6.19.3",
     "sequelize@6.37.8",
     "typeorm@1.1.4",

@@ -14,6 +14,7 @@ import {
 import { MySqlMarks } from "./mysql-marks.js";
 import { sender } from "./mysql2.js";
 import { PgMarks, requireTransaction } from "./pg-marks.js";
+import { refuseOldPostgresJs } from "./postgres-js.js";
 
 /**
  * Checks a ticket's fencing token against the mark of each of its keys, and raises the marks to it.
@@ -23,7 +24,8 @@ import { PgMarks, requireTransaction } from "./pg-marks.js";
  * It needs PostgreSQL 11 or later, or MySQL or MariaDB through `mysql2`. A function must lead to PostgreSQL.
  *
  * @throws StaleTokenError A later holder has written. Roll back.
- * @throws StaleSnapshotError On MySQL, the transaction began reading before another holder committed. Roll back.
+ * @throws StaleSnapshotError On MySQL, the transaction began reading before a holder committed. Roll back.
+ * @throws InvalidInputError `database` uses postgres.js 3, which reconnects under an open transaction.
  * @throws NoTransactionError `database` is a pool, or has no open transaction. Roll back.
  */
 export async function advanceMarks(
@@ -40,8 +42,11 @@ export async function advanceMarks(
     }
     const connection = await mysqlConnectionOf(database);
     if (!connection) throw new NoTransactionError();
-    return new MySqlMarks(sender(connection), checked.table, ticket).advanceAfterReads();
+    const marks = new MySqlMarks(sender(connection), checked.table, ticket);
+    await marks.advanceAfterReads();
+    return marks.countTransaction();
   }
+  refuseOldPostgresJs(database);
   const marks = new PgMarks(ticket, checked);
   const read = reader(runner(database));
   await requireTransaction(read);

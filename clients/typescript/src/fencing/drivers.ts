@@ -10,10 +10,12 @@ import { MySqlGuard } from "./mysql-guard.js";
 import { isMySql2, mysqlConnection, sender, showsIdle } from "./mysql2.js";
 import { isIdle, type PgClient } from "./pg.js";
 import { PgGuard } from "./pg-guard.js";
+import { isPostgresJs, type PostgresJs, refuseOldPostgresJs } from "./postgres-js.js";
 
 interface OpenTransaction {
   /** What the work writes with. */
   readonly transaction: unknown;
+  /** Sends the block's own statements, also after the loan has ended. */
   readonly run: Run;
   /** The block ends it when the work ends. */
   readonly loan: Loan;
@@ -40,7 +42,7 @@ export interface Driver {
   /** What a Drizzle database sends its statements to. */
   readonly $client?: Driver;
   /** The pool of a Drizzle database, or the connection of its transaction. */
-  readonly session?: { client?: PgClient };
+  readonly session?: { client?: PgClient | PostgresJs };
   /** The number of savepoints around a Drizzle transaction. */
   readonly nestedIndex?: number;
   /** A TypeORM entity manager. */
@@ -87,6 +89,7 @@ const TRANSACTION_START = "SELECT transaction_timestamp()::text AS value";
 const inUse = new WeakSet<object>();
 
 export function transactor(driver: Driver): Transact {
+  refuseOldPostgresJs(driver);
   const mysql = isMySql(driver);
   if (typeof driver.transaction === "function")
     return (body, holder) => inOrmTransaction(driver as Required<Driver>, mysql, body, holder);
@@ -171,7 +174,7 @@ async function inOrmTransaction(
       // After a failed BEGIN, Knex gives the connection back and still calls this. Its promise has the error.
       const knex = transaction as Partial<KnexTransaction>;
       if (knex.isCompleted?.()) await knex.executionPromise;
-      const run = runner(transaction as Database, unsupportedDatabase);
+      requireGuardable(transaction);
       const client = mysql ? undefined : await connectionOf(transaction);
       // Knex and TypeORM listen on their connections themselves, but Drizzle does not.
       if (typeof client?.on === "function") errors = new ConnectionErrors(client);
@@ -180,6 +183,9 @@ async function inOrmTransaction(
         : PgGuard.attach(client, { ...holder, exclusive: isExclusive(orm, transaction) });
       if (guard && transaction.isTransaction) guardKnex(transaction as KnexTransaction, guard);
       if (transaction.queryRunner) restore = guardTypeOrm(transaction.queryRunner, guard, holder);
+      const run =
+        (guard ? undefined : drizzleRunner(transaction)) ??
+        runner(transaction as Database, unsupportedDatabase);
       const loan = new Loan();
       const lent = lend(orm, transaction, loan, guard);
       return body({ transaction: lent, run, loan, guard }).finally(() => guard?.endWork());
@@ -194,15 +200,38 @@ async function inOrmTransaction(
   }
 }
 
+/** Refuses a driver on which a statement of the work could run outside the transaction. */
+function requireGuardable(transaction: Driver): void {
+  refuseOldPostgresJs(transaction);
+  refuseOldPostgresJs(Object.hasOwn(transaction, "tx") ? Object(transaction).tx : undefined);
+  const client = transaction.session?.client;
+  if (typeof transaction.nestedIndex !== "number" || isPostgresJs(client) || client?.query) return;
+  throw new InvalidInputError(
+    "database",
+    "(Drizzle on a driver whose statements the block cannot watch)",
+    "Drizzle on pg, postgres.js 4, PGlite or mysql2",
+    "change the driver, or on PostgreSQL pass a TransactionHook",
+  );
+}
+
+/** Sends statements past Drizzle, whose connection `lend` replaces. A cursor guard still needs it after the work. */
+function drizzleRunner({ session }: Driver): Run | undefined {
+  const client = session?.client;
+  if (isPostgresJs(client)) return (sql) => client.unsafe(sql);
+  return client && ((sql) => client.query(sql));
+}
+
 /** Knex and TypeORM refuse the statements of a finished transaction themselves. Drizzle does not, and a hook's ORM may not. */
 function lend(orm: Driver, transaction: Driver, loan: Loan, guard: Guard | undefined): unknown {
   const { session } = transaction;
   if (session?.client && orm.session && session.client !== orm.session.client) {
     // Drizzle ends the transaction through this connection too, and follows a failed commit with a rollback.
-    session.client = loan.connection(session.client, (sql, send) => {
+    const late = (sql: string, send: () => unknown) => {
       if (!/^(?:commit|rollback)$/.test(sql)) return undefined;
       return guard?.detached ? Promise.resolve(Object.assign([{}], { rows: [] })) : send();
-    });
+    };
+    const { client } = session;
+    session.client = isPostgresJs(client) ? loan.postgresJs(client) : loan.connection(client, late);
   }
   if (!Object.hasOwn(transaction, "tx")) return transaction;
   const { tx, query } = transaction as { tx: unknown; query: unknown };
@@ -250,7 +279,7 @@ async function ormTransaction(
 async function connectionOf(transaction: Driver): Promise<PgClient | undefined> {
   const { queryRunner, session, nestedIndex, isTransaction } = transaction;
   if (queryRunner) return queryRunner.transactionDepth > 1 ? undefined : queryRunner.databaseConnection;
-  if (!isTransaction) return nestedIndex ? undefined : session?.client;
+  if (!isTransaction) return nestedIndex || isPostgresJs(session?.client) ? undefined : session?.client;
   const knex = transaction as Partial<KnexTransaction>;
   return knex.parentTransaction ? undefined : knex.client?.acquireConnection?.();
 }

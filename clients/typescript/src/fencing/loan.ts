@@ -3,6 +3,7 @@
 import { Call } from "./connection.js";
 import { outlivedBlock } from "./guard.js";
 import { isMySql2 } from "./mysql2.js";
+import type { PostgresJs } from "./postgres-js.js";
 
 const SENDING = ["query", "execute", "prepare", "beginTransaction", "commit", "rollback"];
 
@@ -14,7 +15,7 @@ export class Loan {
   }
 
   /**
-   * Returns a view of a `pg` or `mysql2` connection whose statements fail after the end, in the style of their call.
+   * Returns a view of a connection with a `query` method whose statements fail after the end, in the style of their call.
    *
    * @param late May answer such a call instead.
    */
@@ -38,22 +39,38 @@ export class Loan {
     });
   }
 
+  /** Returns a view of a postgres.js transaction whose statements fail after the end, also those in a savepoint. */
+  postgresJs(sql: PostgresJs): PostgresJs {
+    const view: PostgresJs = {
+      unsafe: (...parameters) => {
+        this.#check();
+        return sql.unsafe(...parameters);
+      },
+      savepoint: async (run) => {
+        this.#check();
+        return sql.savepoint((inner) => run(this.postgresJs(inner)));
+      },
+    };
+    return new Proxy(sql, { get: (_, name) => Reflect.get(Object.hasOwn(view, name) ? view : sql, name) });
+  }
+
   /** Returns a view of an unknown ORM's object that throws at any use after the end. */
   object<T>(value: T): T {
     if (Object(value) !== value) return value;
-    const check = () => {
-      if (this.#ended) throw outlivedBlock();
-    };
     return new Proxy(value as object, {
       get: (target, name) => {
-        if (typeof name === "string" && name !== "then") check();
+        if (typeof name === "string" && name !== "then") this.#check();
         return bound(target, name);
       },
       apply: (target, self, parameters) => {
-        check();
+        this.#check();
         return Reflect.apply(target as () => unknown, self, parameters);
       },
     }) as T;
+  }
+
+  #check(): void {
+    if (this.#ended) throw outlivedBlock();
   }
 }
 

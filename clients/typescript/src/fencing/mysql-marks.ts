@@ -4,6 +4,9 @@
  *
  * Under REPEATABLE READ, a transaction's first plain SELECT opens the snapshot that all later ones read. Nothing here
  * may leave such a snapshot before it has waited for the last holder's commit.
+ *
+ * A ticket's second transaction leaves its marks as they are, so they cannot show that a snapshot misses it. A ticket that
+ * may have several transactions therefore counts each of them in a second row for each mark, the mark's counter.
  */
 
 import { checkToken } from "../core/checks.js";
@@ -46,7 +49,7 @@ export class MySqlMarks {
 
   /** Advances the marks in a transaction that may have a snapshot, and fails if that shows outdated marks. */
   async advanceAfterReads(): Promise<void> {
-    const seen = await this.#probeSnapshot();
+    const [seen, counted] = await this.#probeSnapshot();
     // A reader that sees its own insert must not queue behind those that wait for that row.
     const locking = this.#shared && seen.includes(undefined) ? this.#lockInTurn() : this.#lock();
     // With innodb_snapshot_isolation, MariaDB refuses to lock a row that is newer than the snapshot.
@@ -55,9 +58,17 @@ export class MySqlMarks {
     this.#refuseStaleToken(marks);
     const differing = (other: Marks) => this.#keys.find((_, at) => (marks[at] ?? 0n) !== (other[at] ?? 0n));
     // A holder may have committed since the probe. Only a second read shows whether the snapshot is old.
-    const outdated = differing(seen) && differing(await this.#read());
+    const outdated =
+      (differing(seen) && differing(await this.#read())) ?? (await this.#outdatedCounter(counted));
     if (outdated) throw new StaleSnapshotError(outdated);
     if (!this.#shared) await this.#raise();
+  }
+
+  /** Counts a writer's transaction, after it has advanced the marks. A ticket's only transaction need not do this. */
+  async countTransaction(): Promise<void> {
+    if (this.#shared) return;
+    const rows = this.#rows(1n, this.#keys.map(counterOf));
+    await this.send(`INSERT ${rows} ON DUPLICATE KEY UPDATE token = token + 1`);
   }
 
   /** Returns a function that says, once, whether the transaction has ended since. */
@@ -66,13 +77,26 @@ export class MySqlMarks {
     return async () => !(await this.#trySavepoint("RELEASE SAVEPOINT ticketing_block"));
   }
 
-  /** Returns the marks as the transaction sees them, without locks. Throws if no transaction is open. */
-  async #probeSnapshot(): Promise<Marks> {
+  /** Returns a key whose counter has moved since the snapshot, if there is one. The marks must be locked. */
+  async #outdatedCounter(seen: Marks): Promise<string | undefined> {
+    // Locking a missing row would lock its gap, and so block other keys. A snapshot that shows a mark shows its counter.
+    const keys = this.#keys.filter((_, at) => seen[at] !== undefined);
+    const counters = keys.map(counterOf);
+    const counts = await tolerating([RECORD_CHANGED], this.#read(this.#lockClause, counters));
+    if (!counts) return keys[0];
+    const differing = (other: Marks) => keys.find((_, at) => counts[at] !== other[at]);
+    return (
+      differing(seen.filter((count) => count !== undefined)) && differing(await this.#read("", counters))
+    );
+  }
+
+  /** Returns the marks and their counters as the transaction sees them, without locks. Throws if no transaction is open. */
+  async #probeSnapshot(): Promise<[Marks, Marks]> {
     // InnoDB discards the snapshot at the rollback, if the transaction had touched no table before.
     await this.send("SAVEPOINT ticketing_probe");
-    const seen = await this.#read();
+    const seen = await this.#read("", [...this.#keys, ...this.#keys.map(counterOf)]);
     if (!(await this.#trySavepoint("ROLLBACK TO SAVEPOINT ticketing_probe"))) throw new NoTransactionError();
-    return seen;
+    return [seen.slice(0, this.#keys.length), seen.slice(this.#keys.length)];
   }
 
   /** Locks, checks and raises a writer's marks. It reads them only if the INSERT overflows or warns. */
@@ -99,7 +123,11 @@ export class MySqlMarks {
     await this.send(
       this.#shared ? `INSERT IGNORE ${rows}` : `INSERT ${rows} ON DUPLICATE KEY UPDATE token = token`,
     );
-    return this.#read(this.#shared ? "LOCK IN SHARE MODE" : "FOR UPDATE");
+    return this.#read(this.#lockClause);
+  }
+
+  get #lockClause(): string {
+    return this.#shared ? "LOCK IN SHARE MODE" : "FOR UPDATE";
   }
 
   /**
@@ -119,17 +147,17 @@ export class MySqlMarks {
     return marks;
   }
 
-  #rows(token: bigint): string {
-    return `INTO ${this.table} (\`key\`, token) VALUES ${this.#keys.map((key) => `(${literal(key)}, ${token})`)}`;
+  #rows(token: bigint, keys = this.#keys): string {
+    return `INTO ${this.table} (\`key\`, token) VALUES ${keys.map((key) => `(${literal(key)}, ${token})`)}`;
   }
 
   /** Each key has its own subquery. With IN, the server could scan a small table and lock the rows of other keys. */
-  async #read(lock = ""): Promise<Marks> {
+  async #read(lock = "", keys = this.#keys): Promise<Marks> {
     const select = (key: string) =>
       `(SELECT token FROM ${this.table} WHERE \`key\` = ${literal(key)} ${lock})`;
     const marks: Marks = [];
-    for (let at = 0; at < this.#keys.length; at += KEYS_PER_READ) {
-      const sql = `SELECT ${this.#keys.slice(at, at + KEYS_PER_READ).map(select)}`;
+    for (let at = 0; at < keys.length; at += KEYS_PER_READ) {
+      const sql = `SELECT ${keys.slice(at, at + KEYS_PER_READ).map(select)}`;
       const [row] = (await this.send(sql)) as [(string | null)[]];
       marks.push(...row.map((text) => (text === null ? undefined : BigInt(text))));
     }
@@ -147,6 +175,11 @@ export class MySqlMarks {
       if (mark > this.#token) throw new StaleTokenError(key, this.#token, mark);
     }
   }
+}
+
+/** No key has a space, and a slot's mark ends with a number, so this is no mark's key. */
+function counterOf(key: string): string {
+  return `${key} +`;
 }
 
 function hex(key: string): string {

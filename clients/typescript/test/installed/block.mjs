@@ -4,9 +4,13 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { Socket } from "node:net";
 import { after, test } from "node:test";
-import { setImmediate } from "node:timers/promises";
+import { setImmediate, setTimeout as sleep } from "node:timers/promises";
+import { PGlite } from "@electric-sql/pglite";
 import { drizzle } from "drizzle-orm/node-postgres";
+import { drizzle as drizzlePGlite } from "drizzle-orm/pglite";
+import { drizzle as drizzlePostgresJs } from "drizzle-orm/postgres-js";
 import pg from "pg";
+import postgres3 from "postgres3";
 import { advanceMarks, fencedTransaction, marksSchema } from "ticketing-client";
 import { fakeTicket } from "ticketing-client/testing";
 import { open } from "./databases.mjs";
@@ -47,6 +51,7 @@ function check(name, drivers, sold, play, settings = {}) {
 
 const GUARDED = ["pool", "knex", "drizzle", "typeorm"];
 const HOOKS = ["prisma", "sequelize", "kysely"];
+const OTHER_DRIVERS = ["drizzleOnPostgresJs", "drizzleOnOtherClients"];
 const LATE = /statement after its end|already complete|already released/;
 const LIMIT = { query_timeout: 1200 };
 const naming = (pattern) => (error) => pattern.test(`${error} ${error.cause}`);
@@ -112,14 +117,94 @@ check("a script cannot write after its rollback", GUARDED, 0, (sell, { execute }
   ),
 );
 
-check("a write after the block is refused", [...GUARDED, ...HOOKS], 1, async (sell, { execute }) => {
+check(
+  "a write after the block is refused",
+  [...GUARDED, ...HOOKS, ...OTHER_DRIVERS],
+  1,
+  async (sell, { execute }) => {
+    const kept = [];
+    await sell((tx) => kept.push(tx));
+    await assert.rejects(
+      sell((tx) => kept.push(tx) && soldOut()),
+      /sold out/,
+    );
+    for (const tx of kept) await assert.rejects(async () => execute(tx, SELL), naming(LATE));
+  },
+);
+
+check("a late write in a savepoint is refused", OTHER_DRIVERS, 1, async (sell, { execute }) => {
   const kept = [];
-  await sell((tx) => kept.push(tx));
+  await sell((tx) => tx.transaction(async (inner) => kept.push(tx, inner)));
+  const [outer, inner] = kept;
+  await assert.rejects(async () => execute(inner, SELL), naming(/statement after its end/));
+  await assert.rejects(outer.transaction(assert.fail), naming(/statement after its end/));
+});
+
+check("a commit on another driver is refused", OTHER_DRIVERS, 0, (sell, { execute }) =>
+  assert.rejects(
+    sell((tx) => execute(tx, "COMMIT")),
+    ({ cause }) => naming(/cannot commit inside/)(cause),
+  ),
+);
+
+check("a holder cannot write after its connection has ended", OTHER_DRIVERS, 0, (sell, { execute, write }) =>
+  assert.rejects(
+    sell(async (tx) => {
+      await observer.query(
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE state = 'idle in transaction'",
+      );
+      await execute(tx, SELL).catch(() => {});
+      // A pool's other users make it connect again.
+      await Promise.race([write("SELECT 1").catch(() => {}), sleep(500)]);
+      await execute(tx, SELL);
+    }),
+  ),
+);
+
+test("Drizzle sells on PGlite", async (context) => {
+  const db = drizzlePGlite(new PGlite());
+  context.after(() => db.$client.close());
+  await db.$client.exec(`${marksSchema()}; CREATE TABLE sales (seat int)`);
+  const sell = (then) => fencedTransaction(broker, "seat", db, (tx) => tx.execute(SELL).then(then));
+  await sell();
+  await assert.rejects(sell(soldOut), /sold out/);
+  assert.equal((await db.execute("TABLE sales")).rows.length, 1);
+});
+
+test("postgres.js 3 is refused wherever it shows", async (context) => {
+  const sql = postgres3({ max: 1 });
+  context.after(() => sql.end());
+  const db = drizzlePostgresJs(sql);
+  const hook = (begin) => ({ transaction: (run) => begin((tx) => run({ tx, query: assert.fail })) });
+  await assert.rejects(fencedTransaction({ lock: assert.fail }, "seat", db, assert.fail), /postgres@4/);
+  for (const source of [wrapped(db), hook(sql.begin), hook((run) => db.transaction(run))]) {
+    await assert.rejects(fencedTransaction(broker, "seat", source, assert.fail), /postgres@4/);
+  }
   await assert.rejects(
-    sell((tx) => kept.push(tx) && soldOut()),
-    /sold out/,
+    db.transaction((tx) => advanceMarks(tx, fakeTicket("seat"))),
+    /postgres@4/,
   );
-  for (const tx of kept) await assert.rejects(async () => execute(tx, SELL), naming(LATE));
+});
+
+test("Drizzle on a driver that sends its statements in another way is refused", async () => {
+  const transaction = (run) =>
+    run({ session: { client: { send() {} } }, nestedIndex: 0, execute: assert.fail });
+  await assert.rejects(fencedTransaction(broker, "seat", { transaction }, assert.fail), /cannot watch/);
+});
+
+test("a block scans no marks in a table with the database's collation", async (context) => {
+  const client = new pg.Client();
+  await client.connect();
+  context.after(() => client.end());
+  await observer.query(`CREATE TABLE from_an_orm (key text PRIMARY KEY, token bigint NOT NULL);
+    INSERT INTO from_an_orm SELECT 'order/' || n, 1 FROM generate_series(1, 20000) n; ANALYZE from_an_orm`);
+  for (const shared of [true, false]) {
+    const granting = { lock: async (key) => fakeTicket(key, { shared }) };
+    const { rows } = await fencedTransaction(granting, "seat", client, { table: "from_an_orm" }, (tx) =>
+      tx.query("SELECT seq_tup_read FROM pg_stat_xact_user_tables WHERE relname = 'from_an_orm'"),
+    );
+    assert.deepEqual(rows, [{ seq_tup_read: "0" }]);
+  }
 });
 
 check("a write cannot queue behind the commit", GUARDED, 1, async (sell, { execute }, context) => {
@@ -337,7 +422,7 @@ check(
   { query_timeout: 5000 },
 );
 
-check("nested transactions work", GUARDED.slice(1), 2, (sell, { execute }) =>
+check("nested transactions work", [...GUARDED.slice(1), ...OTHER_DRIVERS], 2, (sell, { execute }) =>
   sell(async (tx) => {
     await tx.transaction((inner) => execute(inner, SELL));
     await assert.rejects(

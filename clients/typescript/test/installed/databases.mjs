@@ -4,10 +4,12 @@ import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
 import { drizzle as drizzleMySql } from "drizzle-orm/mysql2";
 import { drizzle } from "drizzle-orm/node-postgres";
+import { drizzle as drizzlePostgresJs } from "drizzle-orm/postgres-js";
 import knex from "knex";
 import { CompiledQuery, Kysely, PostgresDialect } from "kysely";
 import mysql from "mysql2/promise";
 import pg from "pg";
+import postgres from "postgres";
 import { Sequelize } from "sequelize";
 import { DataSource } from "typeorm";
 import { kyselyHook, prismaHook, sequelizeHook } from "./hooks.mjs";
@@ -54,6 +56,25 @@ const DRIVERS = {
     const source = drizzle(newPool(settings));
     const execute = (tx, sql) => tx.execute(sql);
     return { source, execute, end: execute, close: () => source.$client.end() };
+  },
+  drizzleOnPostgresJs() {
+    const source = drizzlePostgresJs(postgres({ max: 1, onnotice: ignore }));
+    return { source, execute: (tx, sql) => tx.execute(sql), close: () => source.$client.end() };
+  },
+  /** Like pg's native binding, these clients do not show the server's messages. */
+  drizzleOnOtherClients(settings) {
+    const pool = newPool(settings);
+    class OtherPool {
+      query = pool.query.bind(pool);
+      async connect() {
+        const client = await pool.connect();
+        return Object.fromEntries(
+          ["query", "on", "off", "release"].map((name) => [name, client[name].bind(client)]),
+        );
+      }
+    }
+    const source = drizzle({ client: new OtherPool() });
+    return { source, execute: (tx, sql) => tx.execute(sql), close: () => pool.end() };
   },
   async typeorm({ connectionString: url, type = "postgres", ...extra }) {
     const source = await new DataSource({ type, url, poolSize: 1, extra }).initialize();

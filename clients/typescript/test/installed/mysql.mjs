@@ -56,7 +56,7 @@ check("the shared vectors give the same marks", ["knex"], 0, async (_, { transac
         await (step.stale ? assert.rejects(advancing, { name: "StaleTokenError" }) : advancing);
       }
       const [[rows]] = await rival.query(
-        "SELECT * FROM ticketing_marks WHERE token > 0; DELETE FROM ticketing_marks",
+        "SELECT * FROM ticketing_marks WHERE token > 0 AND `key` NOT LIKE '% +'; DELETE FROM ticketing_marks",
       );
       assert.deepEqual(Object.fromEntries(rows.map(({ key, token }) => [key, String(token)])), marks, name);
     }
@@ -104,6 +104,28 @@ check(
     });
   },
 );
+
+check("a snapshot that misses a holder's second transaction is refused", ALL, 2, async (_, database) => {
+  const { transaction, execute } = database;
+  const first = fakeTicket("seat", { token: 1n });
+  const write = async (sql) => {
+    await rival.query("BEGIN");
+    await advanceMarks(rival, first);
+    await rival.query(`${sql}; COMMIT`);
+  };
+  await write("DO 0");
+  for (const shared of [true, false]) {
+    const late = transaction(async (tx) => {
+      await execute(tx, "SELECT * FROM sales");
+      await write(SELL);
+      await advanceMarks(tx, fakeTicket("seat", { token: 2n, shared }));
+    });
+    await assert.rejects(late, { name: "StaleSnapshotError" });
+  }
+  await transaction((tx) => advanceMarks(tx, fakeTicket("seat", { token: 2n })));
+  const [rows] = await rival.query("SELECT token FROM ticketing_marks WHERE `key` = 'seat +'");
+  assert.deepEqual(rows, [{ token: 4 }]);
+});
 
 check("a subscriber's old snapshot is refused", ["typeorm"], 0, async (sell, { source }) => {
   source.subscribers.push({
