@@ -8,6 +8,8 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
+import org.springframework.core.annotation.MergedAnnotations;
+import org.springframework.core.annotation.MergedAnnotations.SearchStrategy;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import ticketing.InvalidInputException;
@@ -25,6 +27,14 @@ final class LockKeys {
   private static void checkStable(@Nullable Object value) {
     if (value == null || value instanceof String) {
       return;
+    }
+    // A lazy proxy is a subclass of its entity.
+    if (MergedAnnotations.from(value.getClass(), SearchStrategy.SUPERCLASS)
+        .isPresent("jakarta.persistence.Entity")) {
+      throw new InvalidInputException(
+          "lockKey",
+          "with the entity " + value.getClass().getTypeName(),
+          "a value that is no entity, because two processes can load one row with different texts; pass a string with the entity's ID");
     }
     Method toString = ClassUtils.getMethod(value.getClass(), "toString");
     if (value instanceof Set

@@ -25,9 +25,9 @@ public final class TicketingLockRegistry implements LockRegistry<Lock> {
 
   /**
    * Uses the prefix and each lock key's {@code toString()} as the ticketing key, or {@link Keys#of}
-   * if that is not valid. {@link #obtain} refuses a set, a map, an array or an object without a
-   * {@code toString()} of its own, also within a list or record, because its text can differ
-   * between processes.
+   * if that is not valid. {@link #obtain} refuses a JPA entity, a set, a map, an array or an object
+   * without a {@code toString()} of its own, also within a list or record, because its text can
+   * differ between processes.
    *
    * @param lease from 1 to 250 s; the broker extends it while the lock is held
    * @throws ticketing.InvalidInputException if the prefix or the lease is invalid

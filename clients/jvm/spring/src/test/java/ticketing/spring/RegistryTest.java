@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import jakarta.persistence.Entity;
 import java.lang.ref.Reference;
 import java.lang.ref.WeakReference;
 import java.time.Duration;
@@ -79,9 +80,19 @@ class RegistryTest {
     }
   }
 
+  @Entity
+  static class Order {
+    @Override
+    public String toString() {
+      return "unpaid";
+    }
+  }
+
   @Test
   void aKeyWhoseTextCanDifferBetweenProcessesIsRefused() throws InterruptedException {
-    for (Object part : List.of(new Object(), new long[] {1}, Set.of(1, 2), Map.of(1, 2))) {
+    Order proxy = new Order() {};
+    for (Object part :
+        List.of(new Object(), new long[] {1}, Set.of(1, 2), Map.of(1, 2), new Order(), proxy)) {
       for (Object key : List.of(part, List.of(part), Optional.of(part), new Seat(part))) {
         assertThrows(InvalidInputException.class, () -> locks.obtain(key));
       }
