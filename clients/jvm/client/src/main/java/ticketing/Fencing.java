@@ -221,6 +221,9 @@ public final class Fencing {
    * them. Call it first in the transaction, and release the ticket only after the commit or
    * rollback. On MySQL and MariaDB, it sets no idle limit.
    *
+   * <p>It cannot see a JPA session, whose entities keep their values from before the lock. With
+   * Spring and Hibernate, call {@code FencedTransactions.advance} instead.
+   *
    * @throws StaleTokenException if a later holder has written
    * @throws InvalidInputException if the connection is in autocommit mode or to an unsupported
    *     database, or for an idle timeout on MySQL or MariaDB, which this call could not undo
@@ -231,7 +234,9 @@ public final class Fencing {
     if (!(sessionInTransaction(connection) instanceof MySqlSession session)) {
       new PostgresMarks(table, idleMs(ticket), idleMs != LEASE, false).advance(connection, ticket);
     } else if (idleMs <= 0) {
-      mySqlMarks(session, ticket).advance(session.inTransaction());
+      MySqlMarks marks = mySqlMarks(session, ticket);
+      marks.advance(session.inTransaction());
+      marks.countTransaction();
     } else {
       throw cannotLimitIdleTime(
           ticket, "advance cannot restore the connection's wait_timeout; use runInTransaction");

@@ -12,6 +12,7 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -19,6 +20,10 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>At REPEATABLE READ, the first plain SELECT opens the snapshot that all later ones read. A new
  * transaction therefore gets only locking reads, and the work opens the snapshot itself.
+ *
+ * <p>A ticket's second transaction leaves its marks as they are, so they cannot show that a
+ * snapshot misses it. A ticket that may have several transactions therefore counts each of them in
+ * a second row for each mark, the mark's counter.
  */
 record MySqlMarks(
     MySqlSession session, String table, List<String> keys, long token, boolean shared) {
@@ -50,6 +55,19 @@ record MySqlMarks(
     session.setSavepoint();
   }
 
+  /** Counts a writer's transaction. A ticket's only transaction need not do this. */
+  void countTransaction() throws SQLException {
+    if (!shared) {
+      session.execute(
+          "INSERT" + rows(counters(), 1) + " ON DUPLICATE KEY UPDATE token = token + 1");
+    }
+  }
+
+  /** No key has a space, and a slot's mark ends with a number, so these are no marks' keys. */
+  private List<String> counters() {
+    return keys.stream().map(key -> key + " +").toList();
+  }
+
   /**
    * Ends the snapshot of a reread, which would hide what others commit while the work waits for a
    * row lock. What was read stays valid: the committed marks reject every earlier holder, and the
@@ -58,8 +76,10 @@ record MySqlMarks(
    */
   void dropSnapshot(boolean begun) throws SQLException {
     if (!begun && !shared) {
+      countTransaction();
       session.connection().commit();
       advance(false);
+      countTransaction();
     } else if (session.connection().getTransactionIsolation()
         == Connection.TRANSACTION_REPEATABLE_READ) {
       throw new InvalidInputException(
@@ -70,16 +90,29 @@ record MySqlMarks(
     }
   }
 
-  /** A snapshot that shows other marks than the locked rows misses some holder's commit. */
+  /**
+   * A snapshot that shows other marks or counters than the locked rows misses some holder's commit.
+   */
   private void checkSnapshot() throws SQLException {
     try {
       insert(0);
-      if (!Arrays.equals(lock(0), read("token", ""))) {
+      if (!Arrays.equals(lock(0), read(keys, "token", "")) || missesACount()) {
         throw oldSnapshot(null);
       }
     } catch (SQLException e) { // MariaDB may refuse to lock a row that is newer than the snapshot.
       throw e.getErrorCode() == RECORD_CHANGED ? oldSnapshot(e) : e;
     }
+  }
+
+  private boolean missesACount() throws SQLException {
+    List<String> all = counters();
+    long[] counts = read(all, "token", "");
+    // Locking a missing row would lock its gap, and so block other keys. A snapshot that shows a
+    // mark also shows its counter.
+    int[] seen = IntStream.range(0, counts.length).filter(at -> counts[at] != 0).toArray();
+    return !Arrays.equals(
+        Arrays.stream(seen).mapToLong(at -> counts[at]).toArray(),
+        read(Arrays.stream(seen).mapToObj(all::get).toList(), "token", locking()));
   }
 
   private SQLException oldSnapshot(@Nullable SQLException cause) {
@@ -92,12 +125,19 @@ record MySqlMarks(
         cause);
   }
 
+  private String rows(List<String> names, long value) {
+    return " INTO "
+        + table
+        + " (`key`, token) VALUES "
+        + each(names, hex -> "(x'" + hex + "', " + value + ")");
+  }
+
+  private String locking() {
+    return shared ? " LOCK IN SHARE MODE" : " FOR UPDATE";
+  }
+
   private void insert(long mark) throws SQLException {
-    String rows =
-        " INTO "
-            + table
-            + " (`key`, token) VALUES "
-            + each(keys, hex -> "(x'" + hex + "', " + mark + ")");
+    String rows = rows(keys, mark);
     // A hand-made table may keep its tokens as text, where 5 is above 10.
     String raise = "token = GREATEST(CAST(COALESCE(token, 0) AS DECIMAL(20)), " + mark + ")";
     session.execute(
@@ -133,16 +173,15 @@ record MySqlMarks(
 
   /** A later mark must overflow, because MariaDB's transactionReplay ignores a repeat's rows. */
   private long[] lock(long lowest) throws SQLException {
-    String locking = shared ? " LOCK IN SHARE MODE" : " FOR UPDATE";
     String stale = "(CAST(token AS DECIMAL(20)) > " + token + ")";
     long[] marks;
     try {
-      marks = read("IF(~0 + " + stale + ", token, NULL)", locking);
+      marks = read(keys, "IF(~0 + " + stale + ", token, NULL)", locking());
     } catch (SQLException e) {
       if (e.getErrorCode() != OUT_OF_RANGE) {
         throw e;
       }
-      marks = read("token", locking);
+      marks = read(keys, "token", locking());
     }
     for (int index = 0; index < marks.length; index++) {
       if (marks[index] > token || marks[index] < lowest) {
@@ -153,11 +192,11 @@ record MySqlMarks(
   }
 
   /** With IN, the server could scan a small table and lock the rows of other keys. */
-  private long[] read(String value, String locking) throws SQLException {
+  private long[] read(List<String> names, String value, String locking) throws SQLException {
     String select = "(SELECT " + value + " FROM " + table;
-    long[] marks = new long[keys.size()];
+    long[] marks = new long[names.size()];
     for (int from = 0; from < marks.length; from += KEYS_PER_READ) {
-      List<String> some = keys.subList(from, Math.min(marks.length, from + KEYS_PER_READ));
+      List<String> some = names.subList(from, Math.min(marks.length, from + KEYS_PER_READ));
       String columns = each(some, hex -> select + " WHERE `key` = x'" + hex + "'" + locking + ")");
       try (Statement statement = session.connection().createStatement();
           ResultSet row = statement.executeQuery("SELECT " + columns)) {

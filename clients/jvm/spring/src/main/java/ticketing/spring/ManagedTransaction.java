@@ -3,7 +3,6 @@ package ticketing.spring;
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.List;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
@@ -24,18 +23,18 @@ final class ManagedTransaction implements Fencing.Transaction {
 
   private final PlatformTransactionManager manager;
   private final DataSource database;
-  private final Reread reread;
-  private List<EntityReloader> reloaders = List.of();
+  private final LoadedEntities entities;
   private Runnable reset = () -> {};
   private @Nullable TransactionStatus status;
   private @Nullable Connection connection;
   private @Nullable SQLException aborted;
   private boolean committed;
 
-  ManagedTransaction(PlatformTransactionManager manager, DataSource database, Reread reread) {
+  ManagedTransaction(
+      PlatformTransactionManager manager, DataSource database, LoadedEntities entities) {
     this.manager = manager;
     this.database = database;
-    this.reread = reread;
+    this.entities = entities;
   }
 
   @Override
@@ -43,7 +42,7 @@ final class ManagedTransaction implements Fencing.Transaction {
     status = manager.getTransaction(TransactionDefinition.withDefaults());
     try {
       register(new FirstCallback());
-      connection = managedConnection();
+      connection = managedConnection(database);
       return connection;
     } finally {
       if (connection == null) {
@@ -53,7 +52,7 @@ final class ManagedTransaction implements Fencing.Transaction {
   }
 
   /** The commit of another data source's manager would not cover the marks. */
-  private Connection managedConnection() {
+  static Connection managedConnection(DataSource database) {
     if (!TransactionSynchronizationManager.hasResource(database)) {
       throw new InvalidInputException(
           "database",
@@ -82,24 +81,7 @@ final class ManagedTransaction implements Fencing.Transaction {
 
   @Override
   public boolean rereadLoadedObjects() throws SQLException {
-    if (FencedTransactions.HIBERNATE && reread != Reread.OFF) {
-      reloaders = OpenSessions.reloaders();
-    }
-    boolean read = false;
-    for (EntityReloader reloader : reloaders) {
-      if (reread == Reread.ON) {
-        read |= reloader.run();
-      } else {
-        reloader.requireEmpty();
-      }
-    }
-    return read;
-  }
-
-  void requireNoLostChange() {
-    for (EntityReloader reloader : reloaders) { // A method reference would need Hibernate.
-      reloader.requireNoLostChange();
-    }
+    return entities.settle();
   }
 
   @Override
@@ -128,7 +110,7 @@ final class ManagedTransaction implements Fencing.Transaction {
     }
   }
 
-  private static void register(TransactionSynchronization callback) {
+  static void register(TransactionSynchronization callback) {
     if (TransactionSynchronizationManager.isSynchronizationActive()) {
       TransactionSynchronizationManager.registerSynchronization(callback);
     }

@@ -30,6 +30,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.transaction.support.TransactionTemplate;
 import ticketing.Fencing;
 import ticketing.InvalidInputException;
+import ticketing.LockRequest;
 import ticketing.StubTicket;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
@@ -65,6 +66,24 @@ class JdbcTest extends OnADatabase {
           execute(db, SELL);
           rest.run(db, ticket);
         });
+  }
+
+  @Test
+  void aBlockScansNoMarksInATableWithTheDatabasesCollation() throws Exception {
+    other.execute(
+        """
+        CREATE TABLE from_an_orm (key text PRIMARY KEY, token bigint NOT NULL);
+        INSERT INTO from_an_orm SELECT 'order/' || n, 1 FROM generate_series(1, 20000) n;
+        ANALYZE from_an_orm\
+        """);
+    String scanned =
+        "SELECT seq_tup_read FROM pg_stat_xact_user_tables WHERE relname = 'from_an_orm'";
+    for (LockRequest request : List.of(LockRequest.reader("seat"), SEAT)) {
+      Fencing.DEFAULT
+          .withTable("from_an_orm")
+          .runInTransaction(
+              broker, request, pool, (db, _) -> assertEquals("0", Database.execute(db, scanned)));
+    }
   }
 
   private void sellWith(TransactionSynchronization callback) throws InterruptedException {

@@ -37,6 +37,7 @@ import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.TransactionTimedOutException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
 import ticketing.Fencing;
 import ticketing.InvalidInputException;
 import ticketing.Ticket;
@@ -93,6 +94,28 @@ class JpaTest extends OnADatabase {
     entities.getReference(Seat.class, 1); // It has no values yet.
     unchosen.run(SEAT, ticket -> entities.find(Seat.class, 2).buyer = "b");
     assertEquals(1, count("seat WHERE buyer = 'b'"));
+  }
+
+  @Test
+  void advanceTreatsLoadedEntitiesAsTheBlockDoes() throws Exception {
+    TransactionTemplate template = new TransactionTemplate(new JpaTransactionManager(factory));
+    try (Ticket ticket = broker.lock(SEAT)) {
+      assertThrows(InvalidInputException.class, () -> fenced.advance(ticket));
+      other.execute("UPDATE seat SET buyer = 'first'");
+      template.executeWithoutResult(status -> {
+        unchosen.withoutReread().advance(ticket);
+        assertEquals(null, seat.buyer);
+        fenced.advance(ticket);
+        assertEquals("first", seat.buyer);
+      });
+      assertEquals(1, count("ticketing_marks WHERE token = " + ticket.token()));
+      String message =
+          assertThrows(
+                  InvalidInputException.class,
+                  () -> template.executeWithoutResult(status -> unchosen.advance(ticket)))
+              .getMessage();
+      assertTrue(message.contains("withReread"), message);
+    }
   }
 
   @Test

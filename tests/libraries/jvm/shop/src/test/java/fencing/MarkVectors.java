@@ -58,6 +58,7 @@ final class MarkVectors {
         marks.put(new String(rows.getBytes(1), UTF_8), rows.getString(2));
       }
     }
+    marks.keySet().removeIf(key -> key.endsWith(" +")); // These are counters.
     assertEquals(example.getObject("marks"), marks, name);
   }
 

@@ -27,6 +27,7 @@ import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
 import ticketing.Fencing;
 import ticketing.InvalidInputException;
 import ticketing.LockRequest;
@@ -113,6 +114,7 @@ class MySqlTest extends OnADatabase {
           assertEquals(2, own.queryForObject(SOLD, Integer.class));
           assertEquals(0, count("ticketing_marks FOR UPDATE SKIP LOCKED"));
         });
+    assertEquals(1, count("ticketing_marks WHERE `key` = 'seat +' AND token = 2"));
     LockRequest reader = LockRequest.reader("seat");
     assertThrows(InvalidInputException.class, () -> fenced.run(reader, ticket -> fail()));
     endRequest();
@@ -166,6 +168,56 @@ class MySqlTest extends OnADatabase {
       db.commit();
     }
     assertEquals(1, count("ticketing_marks WHERE token = " + (shared ? 5 : 6)));
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void advanceRefusesASnapshotThatMissesAHoldersSecondTransaction(boolean shared) throws Exception {
+    StubTicket first = new StubTicket(SEAT, 5);
+    StubTicket next = new StubTicket(shared ? LockRequest.reader("seat") : SEAT, 6);
+    try (Connection db = pool.getConnection();
+        Connection holder = other.getDataSource().getConnection()) {
+      db.setAutoCommit(false);
+      holder.setAutoCommit(false);
+      Fencing.DEFAULT.advance(holder, first);
+      holder.commit();
+      Database.execute(db, SOLD);
+      Fencing.DEFAULT.advance(holder, first);
+      Database.execute(holder, SELL);
+      holder.commit();
+      assertEquals(
+          "40001",
+          assertThrows(SQLException.class, () -> Fencing.DEFAULT.advance(db, next)).getSQLState());
+      db.rollback();
+      assertEquals("1", Database.execute(db, SOLD));
+      Fencing.DEFAULT.advance(db, next);
+      db.commit();
+    }
+    assertEquals(
+        1, count("ticketing_marks WHERE `key` = 'seat +' AND token = " + (shared ? 2 : 3)));
+  }
+
+  @Test
+  void advanceRereadsOnlyAtReadCommitted() {
+    beginRequest(pool, Map.of());
+    JpaTransactionManager manager = new JpaTransactionManager(factory);
+    var fenced = new FencedTransactions(broker, manager, pool, Fencing.DEFAULT).withReread();
+    TransactionTemplate template = new TransactionTemplate(manager);
+    StubTicket ticket = new StubTicket(SEAT, 5);
+    entities.find(Report.class, 1);
+    var error =
+        assertThrows(
+            InvalidInputException.class,
+            () -> template.executeWithoutResult(status -> fenced.advance(ticket)));
+    assertTrue(error.getMessage().contains("READ COMMITTED"), error.getMessage());
+    Report report = entities.find(Report.class, 1);
+    other.execute(SELL);
+    template.setIsolationLevel(Connection.TRANSACTION_READ_COMMITTED);
+    template.executeWithoutResult(status -> {
+      fenced.advance(ticket);
+      report.sold++;
+    });
+    assertEquals(1, count("Report WHERE sold = 2"));
   }
 
   @ParameterizedTest
