@@ -180,6 +180,15 @@ def test_dropped_broker_lives_as_long_as_its_dropped_mutex(threaded):
     assert not is_held(threaded)
 
 
+def test_dropped_mutex_needs_no_run_of_the_collector(blocking, threaded):
+    gc.disable()  # An idle program may never run it.
+    try:
+        on_a_thread(lambda: blocking.mutex("key", lease=200).acquire(), None)
+        threaded.wait_until(lambda: not is_held(threaded))
+    finally:
+        gc.enable()
+
+
 def test_release_by_token_ends_a_dropped_grant(blocking, threaded):
     token = blocking.lock("key").acquire_sync().token
     assert blocking.release_sync("key", token)
