@@ -490,6 +490,15 @@ def _process_findings(status: NodeStatus) -> Iterator[Finding]:
         message = f"{name} cannot write its history ({process.history_fault}); locks are not affected"
         remedy = "check the free space and the permissions of its state directory"
         yield about("history_failed", message, "notice", remedy=remedy)
+    if (copy := process.history.copy).source:
+        message = (
+            f"{name} is copying the history from {copy.source} ({copy.percent} %); locks are not affected"
+        )
+        yield about("history_copying", message, "notice")
+    elif process.history.copy_fault:
+        message = f"{name} cannot copy the history ({process.history.copy_fault}); locks are not affected"
+        remedy = "check the disks of both nodes; the node tries again by itself"
+        yield about("history_copy_failed", message, "notice", remedy=remedy)
     if process.reload_fault:
         yield about("reload_failed", f"{name} could not reload its files: {process.reload_fault}", "warning")
     if status.sessions.legacy:
