@@ -46,3 +46,12 @@ def test_event_that_every_node_has_copied_appears_once_under_its_reporter(fake_a
     keep(fake_admin, copied=[FORMED | {"node": "node-5"}])
     _, out, _ = run_cli("events", "--json")
     assert (len(out.splitlines()), '"node-5"' in out) == (1, True)
+
+
+@pytest.mark.parametrize("copying", ["node-1", "node-3"])
+def test_node_that_is_still_copying_leaves_no_gap_in_the_merged_answer(fake_admin, run_cli, copying):
+    keep(fake_admin, own=[FORMED])
+    gap = {"from_ms": BEGINS_MS, "to_ms": BEGINS_MS + 9_000, "why": "not_recorded"}
+    fake_admin.on("GET", "/v1/history/grants", {"since_ms": BEGINS_MS, "gaps": [gap]}, copying)
+    code, _, err = run_cli("locks", "history", "-o", "jsonl")
+    assert (code, "warning" in err) == (0, False)

@@ -104,7 +104,7 @@ def out_of_order(address: str) -> AdminError:
 def merged_history(replies: Iterable[Reply], limit: int) -> dict[str, Any] | None:
     """Combine the nodes' responses into one with the newest `limit` events. Return None if no node responded.
 
-    No single node is enough: a replaced one lacks the past, and one that was down or cut off has missed events.
+    No single node is enough: a new one may not have copied the past yet, and one that is cut off misses events.
     """
     bodies = [reply.body for reply in replies if reply.body is not None]
     if not bodies:
@@ -137,7 +137,10 @@ def _common_gaps(histories: Sequence[Coverage]) -> list[HistoryGap]:
     """Return the periods that no node has recorded in full. The first history must be the one that begins first."""
     common = list(histories[0].gaps) if histories else []
     for history in histories[1:]:
-        missing = (HistoryGap(0, history.since_ms or math.inf, NOT_RECORDED), *history.gaps)
+        missing = list(history.gaps)
+        # A node that is still copying begins with its source, and has a gap from that very moment.
+        if not history.since_ms or history.since_ms != histories[0].since_ms:
+            missing.append(HistoryGap(0, history.since_ms or math.inf, NOT_RECORDED))
         overlaps = (
             HistoryGap(
                 max(one.from_ms, other.from_ms),
