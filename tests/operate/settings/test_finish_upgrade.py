@@ -148,9 +148,10 @@ def test_an_interrupted_command_can_be_run_again(site, last):
 def test_an_older_copy_of_the_directory_cannot_undo_it(site, tmp_path):
     old = shutil.copytree(site.root, tmp_path / "old")
     assert site.told(FINISH)[0] == 0
-    for command in ("config push", "config set limits.keys 5000"):
+    for command in ("config push", "config set limits.keys 5000", "token rotate --kind peer"):
         code, said = site.told(command, f"--config {old}")
         assert (code, "ticketing config pull" in said, versions(site)) == (9, True, FINISHED)
+    assert {id_in(file) for file in site.remote.rglob("node.toml")} == ids(site)
     pulled = shutil.copytree(old, tmp_path / "pulled")
     assert site.told(f"config pull --yes --config {pulled}")[0] == 0
     assert load_node(pulled / "node-2").settings.node.cluster_version == 3

@@ -6,6 +6,7 @@ command refuses nodes that are too old.
 
 import asyncio
 import json
+import shutil
 import signal
 
 import pytest
@@ -93,6 +94,17 @@ async def test_an_unfinished_cluster_of_the_last_release_needs_the_command_for_w
     assert (len(await held_locks(cluster)), await cluster_versions(third)) == (2, (3, 1))
     assert (await command(cluster, "finish-upgrade")).status == 0
     assert await cluster_versions(third) == (3, 3)
+
+
+async def test_a_copy_that_got_another_id_is_refused_until_it_has_the_nodes_id(make_cluster, tmp_path):
+    cluster = make_cluster(1)
+    cluster.start()
+    own = (await wait_status(await cluster.leader()))["cluster_id"]
+    clone = shutil.copytree(cluster.folder, tmp_path / "clone", ignore=shutil.ignore_patterns("state"))
+    for cluster_id, status in (("0123456789ab", 9), (own, 0)):
+        set_values(clone / "node-1/node.toml", {"cluster.cluster_id": cluster_id})
+        done = await command(cluster, f"finish-upgrade --files-only --config {clone}")
+        assert (done.status, own in done.out + done.error) == (status, True), done
 
 
 @pytest.mark.parametrize("commit", [LAST_RELEASE])
