@@ -153,11 +153,14 @@ def admin_entry(entries: Sequence[AdminNodeEntry], spec: NodeSpec) -> AdminNodeE
     """Return the `admin.toml` entry of a node at a new address. A new node gets the SSH settings of another."""
     like = min(entries, key=lambda entry: (entry.name != spec.name, not entry.ssh))
     directory = PurePosixPath(like.directory)
+    prefix = directory.name.removesuffix(
+        like.name
+    )  # A second cluster on the hosts has one, such as `staging-`.
     return AdminNodeEntry(
         spec.name,
         spec.admin,
         like.ssh and moved_ssh_destination(like.ssh, parse_address(spec.admin).host),
-        str(directory.with_name(spec.name)) if directory.name == like.name else like.directory,
+        str(directory.with_name(prefix + spec.name)) if prefix != directory.name else like.directory,
     )
 
 
