@@ -95,7 +95,9 @@ func (m postgresMarks) advance(ctx context.Context) error {
 func (m postgresMarks) advanceAndGuard(ctx context.Context) (current int64, err error) {
 	literals := make([]string, len(m.keys))
 	for i, key := range m.keys {
-		literals[i] = fmt.Sprintf("convert_from(decode('%x', 'hex'), 'UTF8')", key)
+		// convert_from has the collation "C", with which a column of another collation cannot use its index. The default
+		// collation of a subquery's result yields to that of the column.
+		literals[i] = fmt.Sprintf(`(SELECT convert_from(decode('%x', 'hex'), 'UTF8') COLLATE "default")`, key)
 	}
 	template := raiseMarks
 	if m.grant.Shared() {

@@ -24,7 +24,8 @@ type Broker[T, LockOption any] interface {
 	LockAll(context.Context, []string, ...LockOption) (T, error)
 }
 
-// A Locker takes the lock of a [Transaction].
+// A Locker takes the lock of a [Transaction]. On [MySQL], it may return a ticket that has fenced earlier transactions
+// only if the driver's clientFoundRows is off, as by default. The block could not notice such a ticket otherwise.
 type Locker[T any] func(context.Context) (T, error)
 
 // Lock returns a Locker for one key of a *ticketing.Broker, with options such as ticketing.MaxWait.

@@ -86,6 +86,19 @@ def test_the_marks_are_those_of_every_library(go, db, schema):
     check_vectors(go, db.execute, lambda: marks(db), schema)
 
 
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("collation", ["", 'COLLATE "C"', 'COLLATE "POSIX"'])
+@pytest.mark.parametrize("go", ["pgx"], indirect=True)
+def test_a_block_uses_the_index_whatever_the_collation_of_the_keys(go, db, collation, shared):
+    db.execute(f"CREATE TABLE orm_marks (key text {collation} PRIMARY KEY, token bigint NOT NULL)")
+    db.execute(
+        "INSERT INTO orm_marks SELECT 'order/' || n, 1 FROM generate_series(1, 5000) n; ANALYZE orm_marks"
+    )
+    go("describe", keys=["order/new"], token="7", shared=shared)
+    scanned = "SELECT seq_tup_read::text FROM pg_stat_xact_user_tables WHERE relname = 'orm_marks'"
+    assert go("block", table="orm_marks", sql=scanned) == "0"
+
+
 def check_the_largest_weight(go, read_marks):
     go("describe", keys=["pool"], token="7", slot=0, slots=list(range(10_000)))
     assert [go("begin"), go("commit")] == ["ok", "ok"]
@@ -171,6 +184,29 @@ class TestAnOwnTransactionOnMySQL:
         db.run("INSERT INTO ticketing_marks VALUES ('seat', 6)")
         assert "outdated rows" in go("advance")
         assert [go("begin"), go("advance"), go("commit")] == ["ok"] * 3
+
+    @pytest.mark.parametrize("shared", [False, True])
+    @pytest.mark.parametrize("second", ["own", "block"])
+    @pytest.mark.parametrize("go", ["sql"], indirect=True)
+    def test_a_snapshot_between_two_transactions_of_a_holder_is_refused(
+        self, go, program, url, second, shared
+    ):
+        with holder(program, "sql", url, mysql=True) as earlier:
+            earlier("describe", keys=["seat"], token="6")
+            assert [earlier("begin"), earlier("commit")] == ["ok", "ok"]
+            go("describe", keys=["seat"], token="7", shared=shared)
+            go("begin", sql="SELECT * FROM sales")
+            if second == "own":
+                assert [earlier("begin"), earlier("commit")] == ["ok", "ok"]
+            else:
+                assert earlier("block", sql="SELECT 'ok'") == "ok"
+        assert "outdated rows" in go("advance")
+        assert [go("begin"), go("advance"), go("commit")] == ["ok"] * 3
+
+    def test_a_block_with_a_new_ticket_stores_no_counter(self, go, db):
+        for token in ("6", "7"):
+            go("describe", keys=["seat"], token=token)
+            assert go("block", sql="SELECT count(*) FROM ticketing_marks") == "1"
 
     @pytest.mark.parametrize("shared", [False, True])
     def test_it_sees_the_holder_that_it_waited_for(self, go, db, shared):

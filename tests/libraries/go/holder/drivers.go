@@ -21,6 +21,7 @@ import (
 type database struct {
 	handle any
 	block  block
+	query  query
 	begin  func() (*transaction, error)
 	// write runs a statement outside any transaction.
 	write func(string) error
@@ -78,7 +79,7 @@ func newDatabase[Tx any](
 	handle any, wrap func(Tx) *transaction, begin func(context.Context) (Tx, error),
 	write func(string) error, close func(),
 ) *database {
-	return &database{handle, blockOf(wrap), func() (*transaction, error) {
+	return &database{handle, blockOf(wrap), queryOf(wrap), func() (*transaction, error) {
 		tx, err := begin(ctx)
 		if err != nil {
 			return nil, err

@@ -60,6 +60,27 @@ func (g describedGrant) Slot() (int, bool) {
 
 func (g describedGrant) Slots() []int { return g.c.Slots }
 
+// These methods let a block use a describedGrant as its ticket.
+func (g describedGrant) Err() error           { return nil }
+func (g describedGrant) ReleaseNoWait() error { return nil }
+
+func (g describedGrant) Do(ctx context.Context, work func(context.Context, describedGrant) error) error {
+	return work(ctx, g)
+}
+
+// A query reads one value in a block, with one driver's type of transaction.
+type query func(db any, ticket describedGrant, sql string, options []fencing.Option) (string, error)
+
+func queryOf[Tx any](wrap func(Tx) *transaction) query {
+	return func(db any, ticket describedGrant, sql string, options []fencing.Option) (value string, err error) {
+		lock := func(context.Context) (describedGrant, error) { return ticket, nil }
+		err = fencing.Transaction(ctx, lock, db, func(_ context.Context, tx Tx, _ describedGrant) error {
+			return wrap(tx).scan(sql, &value)
+		}, options...)
+		return value, err
+	}
+}
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		log.Fatal(err)
@@ -74,7 +95,7 @@ func main() {
 		serve()
 		return
 	}
-	var ticket fencing.Grant
+	var ticket describedGrant
 	var own *transaction
 	db := open(command{Driver: os.Args[1], URL: os.Args[2]})
 	for input := json.NewDecoder(os.Stdin); input.More(); {
@@ -99,6 +120,8 @@ func main() {
 			if err = fencing.Advance(ctx, own.tx, ticket, options...); err != nil {
 				own.rollback()
 			}
+		case "block":
+			answer, err = db.query(db.handle, ticket, c.SQL, options)
 		case "read":
 			var value string
 			err = own.scan(c.SQL, &value)
