@@ -250,7 +250,7 @@ def read_admin_file(path: Path) -> AdminSettings:
 def checked_cluster_id(file: TomlFile, key: str, value: str | None) -> str:
     """Return a file's cluster ID, or an empty string if it has none. An invalid one becomes a problem of the file."""
     if value is not None and (problem := cluster_id_problem(value)):
-        file.problem(key, f"{problem}; copy the ID from `ticketing status`")
+        file.problem(key, problem, "copy the ID from " + cmd.STATUS)
     return value or ""
 
 
