@@ -52,6 +52,13 @@ def test_a_terminal_is_cleared_in_the_foreground_even_if_it_is_shared(background
     assert shown.raw.rstrip().endswith("text"), "a report stays until the next one has arrived"
 
 
+def test_every_screen_names_the_cluster(monkeypatch):
+    monkeypatch.setattr(Context, "cluster_name", "staging")
+    with terminal() as shown:
+        watch_once()
+    assert last_screen(shown) == ["staging: every 0 s; press Ctrl-C to stop", "text"]
+
+
 def test_a_pipe_gets_one_report_after_another(capsys):
     watch_once()
     assert capsys.readouterr().out == "text\n\n"

@@ -41,7 +41,7 @@ async def test_name_is_shown_and_changes_without_a_restart(make_cluster, monkeyp
         "token list",
     ):
         shown = await asyncio.to_thread(on_terminal, *line.split(), "--config", str(cluster.folder))
-        assert shown.lines[0] == f"Cluster: prod-eu ({cluster.folder})", line
+        assert shown.lines[0] == "Cluster: prod-eu", line
         assert "prod-eu" not in await command(line, None)
     for line in ("status", "node list", "top --once"):
         shown = await asyncio.to_thread(on_terminal, *line.split(), "--config", str(cluster.folder))
