@@ -186,6 +186,8 @@ def as_failure(error: BaseException) -> CommandFailed:
     if isinstance(error, ConfigError):
         return usage_error(prose_of(error), hint=error.hint)
     message = f"unexpected {type(error).__name__}"
+    if isinstance(error, ImportError):
+        message = str(error)  # It names only modules and files, and may say how to repair the install.
     if isinstance(error, OSError) and error.strerror:
         message = (f"{error.filename}: " if error.filename else "") + error.strerror.lower()
     return CommandFailed(message, hint="--debug shows a traceback")
