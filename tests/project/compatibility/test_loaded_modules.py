@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.cluster import PROJECT, checkout
 from tests.support.releases import LAST_RELEASE
+from ticketing.operate.config.edit import set_values
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
@@ -49,6 +50,8 @@ def loaded(program, source, folder):
 
 async def test_no_more_modules_than_in_the_last_release(make_cluster):
     cluster = make_cluster(1)
+    for name in ("client.toml", "admin.toml"):  # 2.0 rejects the key.
+        set_values(cluster.folder / name, {"cluster_id": None})
     cluster.start()
     await cluster.wait_healthy(60)
     # `release` exits with 10, because the key is not held.
