@@ -46,6 +46,8 @@ class _Broker:
 
     lock_all = lock
 
+    def _identify(self, _identity): ...
+
     def _follow(self, _config): ...
 
     def connection_errors(self):
