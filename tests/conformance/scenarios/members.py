@@ -6,7 +6,7 @@ from tests.conformance import wire
 from tests.conformance.context import Context, scenario
 from tests.conformance.scenarios.configuration import restart, write_config
 from tests.conformance.scenarios.connections import serve
-from tests.conformance.scenarios.identity import OURS, THEIRS, assert_ignored
+from tests.conformance.scenarios.identity import OURS, THEIRS, assert_ignored, become_other_cluster
 from tests.conformance.scenarios.tls import tls_context
 from tests.conformance.server import Server
 
@@ -132,3 +132,17 @@ async def a_malformed_list_of_members_closes_the_session(ctx: Context) -> None:
         session = server.open_sessions[0]
         session.send(wire.text("O", text))
         await session.wait_closed()
+
+
+@scenario("members")
+async def a_waiting_call_reaches_a_member_although_its_addresses_are_reused(ctx: Context) -> None:
+    old, new = await nodes(ctx, 2)
+    old.members, new.refuses_connections = [new.address], True
+    broker = await ctx.ready_broker(old)
+    assert await (await broker.ticket()).released()
+    become_other_cluster(old)
+    await assert_ignored(old)
+    acquire = broker.lock("key")
+    await assert_ignored(old)
+    new.refuses_connections = False
+    assert await (await acquire.ticket()).released()
