@@ -14,7 +14,7 @@ from pathlib import Path
 from benchmarks.rawclient import connect, owner
 from benchmarks.stats import Filler, serving
 from tests.support.cluster import Cluster, NodeProcess
-from tests.support.waiting import until
+from tests.support.waiting import until, until_async
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply
 from ticketing.protocol.reports.models import HistoryStatus, NodeStatus, parse
@@ -85,7 +85,7 @@ async def half_round(cluster: Cluster, node: NodeProcess, seconds: float, *, cop
         return bool(found.since_ms) and bool(found.copy.source) == copying
 
     await asyncio.sleep(SETTLE_S)
-    await until(is_ready, f"the follower {'copies' if copying else 'has'} the history", WITHIN_S)
+    await until_async(is_ready, f"the follower {'copies' if copying else 'has'} the history", WITHIN_S)
     before = await history_of(node)
     found_ms = await p99_ms(cluster, leader, seconds)
     after = await history_of(node)

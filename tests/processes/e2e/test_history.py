@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cluster import PROJECT, run_ticketing, wait_status
 from tests.support.releases import LAST_RELEASE, restart
-from tests.support.waiting import until
+from tests.support.waiting import until_async
 from ticketing import TicketBroker
 
 PLANNED_PER_S = 5_000
@@ -85,7 +85,7 @@ async def test_nodes_that_lose_their_volumes_in_turn_copy_the_history_over_tls(m
             kept = (await wait_status(node))["process"]["history"]
             return kept["copied_bytes"] > 10_000 and not kept["gaps"]
 
-        await until(has_copied, f"{node.place} has copied the history", 60)
+        await until_async(has_copied, f"{node.place} has copied the history", 60)
     rows, remarks = await history(cluster, "--export", "jsonl", "--since", "1h")
     assert (as_sales(rows), "warning" in remarks) == (sales, False)
 
