@@ -1,14 +1,16 @@
 """Store and read the events that came from other nodes, so that they outlive the node that reported them."""
 
 from collections.abc import Sequence
+from typing import Annotated, NamedTuple
 
 import msgspec
 
 from ticketing.protocol.reports.models import PAGE_MAX
-from ticketing.server.history.copying.messages import CopiedEvent, EventCursor
 from ticketing.server.node.management.history import StoredEvents
 lazy from ticketing.server.history.connection import Connection
 
+Whole = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+"""A number that SQLite can store."""
 SENT_MAX = 256
 """One offer has this many rows of each table at most."""
 
@@ -26,6 +28,22 @@ _NTH_NEWEST = (
     "SELECT time_ms FROM copied_events WHERE time_ms < :before ORDER BY time_ms DESC LIMIT 1 OFFSET :skip"
 )
 _NO_LIMIT = (1 << 63) - 1
+
+
+class EventCursor(NamedTuple):
+    """The last row that was read from each of a source's two tables of events."""
+
+    own: Whole = 0
+    copied: Whole = 0
+
+
+class CopiedEvent(NamedTuple):
+    """An event, and the name of the node that reported it. The first three fields identify it."""
+
+    time_ms: Whole
+    node: str
+    number: Whole
+    json: str
 
 
 def add(db: Connection, events: Sequence[CopiedEvent]) -> None:

@@ -11,10 +11,10 @@ import msgspec
 
 from ticketing.common.units import MS
 from ticketing.protocol.reports.models import Coverage, HistoryCopy, HistoryStatus
+from ticketing.server.history.copied_events import EventCursor
 from ticketing.server.history.copying import source, target
 from ticketing.server.history.copying.exchange import CopyError, Exchange
 from ticketing.server.history.copying.messages import (
-    EventCursor,
     Fetch,
     Offer,
     Page,

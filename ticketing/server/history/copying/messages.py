@@ -1,28 +1,12 @@
 """What two nodes say to copy a history. A message gains fields only at its end."""
 
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
-Whole = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-"""A number that SQLite can store."""
+from ticketing.server.history.copied_events import CopiedEvent, EventCursor, Whole
+
 Periods = list[tuple[Whole, Whole]]
-
-
-class EventCursor(NamedTuple):
-    """The last row that was read from each of a source's two tables of events."""
-
-    own: Whole = 0
-    copied: Whole = 0
-
-
-class CopiedEvent(NamedTuple):
-    """An event, and the name of the node that reported it. The first three fields identify it."""
-
-    time_ms: Whole
-    node: str
-    number: Whole
-    json: str
 
 
 class CopiedBlock(NamedTuple):
