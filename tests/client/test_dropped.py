@@ -23,6 +23,7 @@ BLOCKING = {
     "lock": lambda broker: broker.lock("key", lease=200).acquire_sync(),
     "low-level": lambda broker: broker.acquire_sync("key", 5, 200, 0),
     "mutex": lambda broker: broker.mutex("key", lease=200).acquire(),
+    "mutex on a stack": lambda broker: ExitStack().enter_context(broker.mutex("key", lease=200)),
     "exit stack": lambda broker: ExitStack().enter_context(broker.lock("key", lease=200)),
 }
 ASYNC = {

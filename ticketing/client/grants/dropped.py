@@ -15,10 +15,12 @@ Invariants, each tested in tests/client/test_dropped.py:
 import asyncio
 import sys
 import threading
-import weakref
+from asyncio import current_task
 from collections.abc import Callable
 from contextvars import Context
+from types import FrameType
 from typing import NamedTuple
+from weakref import ref
 
 from ticketing.client.grants.holdings import current_pool_job, forget
 from ticketing.client.grants.lease import Acquirer, LeaseState
@@ -39,27 +41,32 @@ _SCAN_S = 50e-6
 class _ThreadMark:
     """Only the storage of its thread refers to it, so it ends with that thread."""
 
-    __slots__ = ("__weakref__",)
+    __slots__ = ("__weakref__", "acquirer", "is_main")
+
+    def __init__(self) -> None:
+        self.acquirer: Acquirer = ref(self)
+        self.is_main = threading.get_ident() == threading.main_thread().ident
 
 
 _this_thread = threading.local()
 
 
-def current_acquirer(loop: asyncio.AbstractEventLoop | None, job: object | None = None) -> Acquirer:
-    """Identify the caller. `loop` is the running loop, and `job` the result of `current_pool_job`, if it is known."""
+def current_acquirer(loop: asyncio.AbstractEventLoop | None, frame: FrameType, lease: LeaseState) -> Acquirer:
+    """Identify the caller that has just acquired a grant. `loop` is the running loop, and `frame` is on its stack."""
     # All greenlets of a patched thread see the same running loop, so its task may belong to another greenlet.
     green = "greenlet" in sys.modules and green_library()
-    if loop is not None and not green and (task := asyncio.current_task(loop)) is not None:
-        return weakref.ref(task)
-    if isinstance(job := job or current_pool_job(), weakref.ref):
+    if loop is not None and not green and (task := current_task(loop)) is not None:
+        return ref(task)
+    try:
+        thread: _ThreadMark = _this_thread.mark
+    except AttributeError:
+        thread = _this_thread.mark = _ThreadMark()
+    # The search for a job is slow, and no pool owns the main thread.
+    if (green or not thread.is_main) and isinstance(job := lease.pool_job or current_pool_job(frame), ref):
         return job
     if green and (greenlet := sys.modules["greenlet"].getcurrent()).parent is not None:
-        return weakref.ref(greenlet)
-    try:
-        return weakref.ref(_this_thread.mark)
-    except AttributeError:
-        mark = _this_thread.mark = _ThreadMark()
-        return weakref.ref(mark)
+        return ref(greenlet)
+    return thread.acquirer
 
 
 def note_thread_ended() -> None:
