@@ -22,7 +22,7 @@ from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NODES, NodeLimits, NodeList, NodeSettings, NodeSpec
 from ticketing.server.node.shell import Link
 from ticketing.server.node.snapshots import saved_state
-from ticketing.server.node.state_files import LeaseBound
+from ticketing.server.node.state_files import CONTROLS, ControlsDocument, LeaseBound
 from ticketing.server.raft.types import RaftSettings
 
 LATENCY_NS = 1 * MS
@@ -157,6 +157,8 @@ class Machine:
             found["token_mark"] = int(floor.get("mark", 0))
         if NODES in self.disk:
             found["stored_nodes"] = msgspec.json.decode(self.disk[NODES], type=NodeList)
+        if CONTROLS in self.disk:
+            found["stored_controls"] = msgspec.json.decode(self.disk[CONTROLS], type=ControlsDocument)
         bound, written_ns, record = self.lease_bound or (None, None, None)
         found["stored_cover"] = cover_of(bound, record, self.disk.get("record.json"), final=bool(written_ns))
         if bound is not None and belongs_to(bound, record, self.disk.get("record.json")):

@@ -36,6 +36,13 @@ class Code(StrEnum):
     RESIZE_PLANNED = "resize_planned"
     RESIZE_UNDONE = "resize_undone"
     RESIZED = "resized"
+    POOL_SET = "pool_set"
+    POOL_REMOVED = "pool_removed"
+    SLOT_DISABLED = "slot_disabled"
+    SLOT_ENABLED = "slot_enabled"
+    PAUSE_BEGAN = "pause_began"
+    PAUSE_LIFTED = "pause_lifted"
+    PAUSE_ENDED = "pause_ended"
 
 
 _SENTENCES: dict[str, str] = {
@@ -58,6 +65,13 @@ _SENTENCES: dict[str, str] = {
     Code.RESIZE_PLANNED: "A resize to {nodes} began ({attribution}).",
     Code.RESIZE_UNDONE: "The resize was undone ({attribution}).",
     Code.RESIZED: "The cluster now consists of {nodes}.",
+    Code.POOL_SET: "The pool {key} now has the limit {limit} ({attribution}).",
+    Code.POOL_REMOVED: "The pool {key} was removed ({attribution}).",
+    Code.SLOT_DISABLED: "Slot {slot} of the pool {key} was disabled ({attribution}).",
+    Code.SLOT_ENABLED: "Slot {slot} of the pool {key} was enabled ({attribution}).",
+    Code.PAUSE_BEGAN: "The {kind} {key} was paused ({attribution}).",
+    Code.PAUSE_LIFTED: "The {kind} {key} was resumed ({attribution}).",
+    Code.PAUSE_ENDED: "The pause of the {kind} {key} has reached its end ({attribution}).",
 }
 UNFIT = {
     "clock": "fails the clock check",
@@ -72,6 +86,7 @@ _ROUTES = {
     "POST /v1/reload": "reload its settings",
     "POST /v1/form": "form a new domain",
     "POST /v1/disconnect": "disconnect clients",
+    "POST /v1/controls": "change a pool or a pause",
     "POST /v1/resize": "resize the cluster",
     "DELETE /v1/resize": "undo the resize",
     r"POST /v1/members/(.+)/replace": r"replace \1",
@@ -93,6 +108,9 @@ def sentence(action: AuditAction, reporter: str, facts: Mapping[str, Any]) -> st
         node=action.node,
         nodes=", ".join(action.nodes),
         key=facts.get("key"),
+        kind="prefix" if facts.get("prefix") else "key",
+        limit=facts.get("limit"),
+        slot=facts.get("slot"),
         who=who,
         why=why,
         attribution=attribution(who, why),

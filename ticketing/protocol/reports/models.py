@@ -505,6 +505,35 @@ class ProcessStatus(Model, frozen=True):
     history: HistoryStatus = HistoryStatus()
 
 
+class PauseInfo(Model, frozen=True):
+    """An operator's pause of a key, or with `prefix` of all keys that begin with `key`."""
+
+    key: str = ""
+    prefix: bool = False
+    who: str = ""
+    reason: str = ""
+    since_ms: Count = 0
+    until_ms: Count = 0
+    """When it ends by itself, or 0."""
+
+    def overlaps(self, key: str, *, prefix: bool = False) -> bool:
+        """Return whether it covers a key, or some of the keys with a prefix."""
+        return (
+            key == self.key
+            or (self.prefix and key.startswith(self.key))
+            or (prefix and self.key.startswith(key))
+        )
+
+
+class ControlSummary(Model, frozen=True):
+    """How many controls a node has."""
+
+    pools: Count = 0
+    disabled_slots: Count = 0
+    pauses: Count = 0
+    oldest_pauses: tuple[PauseInfo, ...] = ()
+
+
 class NodeStatus(Model, frozen=True):
     """The response of `GET /v1/status`, from the node that builds it to the command that prints it.
 
@@ -523,6 +552,7 @@ class NodeStatus(Model, frozen=True):
     supported_cluster_version: Count = 0
     """The highest cluster version that the node's release supports. A node of 2.0 does not state it."""
     cluster_id: str | None = None
+    controls: ControlSummary = ControlSummary()
     standalone: bool = False
     node_id: str | None = None
     incarnation: str | None = None

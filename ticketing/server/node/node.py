@@ -6,6 +6,7 @@ from random import Random
 
 from ticketing.common.native import mypyc_attr
 from ticketing.common.units import MS
+from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction, LoopStatus, NodeStatus
 from ticketing.server.locks.table.table import LockTable
@@ -24,6 +25,8 @@ from ticketing.server.node.leader.summaries import decode_summary
 from ticketing.server.node.leader.transitions import Leadership
 from ticketing.server.node.management.activity import Activity
 from ticketing.server.node.management.commands import Commands
+from ticketing.server.node.management.control_store import ControlStore
+from ticketing.server.node.management.controls import ControlCommands
 from ticketing.server.node.management.event_source import EventSource
 from ticketing.server.node.management.history import HistoryQueries
 from ticketing.server.node.management.history_peers import HistoryPeers
@@ -140,6 +143,8 @@ class Node:
             records,
             probes.send_due,
         )
+        self.control_store = ControlStore(local, shell, peers, leadership, self._begin_iteration)
+        self.controls = ControlCommands(local, shell, leadership, self.control_store, self._begin_iteration)
         self.shutdown = Shutdown(
             local,
             shell,
@@ -194,6 +199,7 @@ class Node:
             self.rejoin,
             stops,
             stopped,
+            self.control_store,
         )
         self.history_peers = HistoryPeers(local, peers)
         self.router = PeerRouter(shell, peers, iteration, self.raft_inbox, self._frame_handlers())
@@ -229,6 +235,7 @@ class Node:
             PeerKind.CERTIFICATE: lambda f: self._certificates.receive(f.peer, f.payload),
             PeerKind.TOKENS: lambda f: self.clients.tokens.receive(f.peer.place, f.payload),
             PeerKind.NODES: lambda f: self.node_lists.receive(f.payload, f.now_ns),
+            PeerKind.CONTROLS: lambda f: self.control_store.receive(f.peer.facts.incarnation, f.payload),
             PeerKind.MOVES: lambda f: self.addresses.receive_moves(f.peer, f.payload, f.now_ns),
             PeerKind.QUEUES: lambda f: leadership.summary_received(decode_summary(f.payload), f.now_ns),
             PeerKind.SAVING: lambda f: self._stopped.receive(f.peer.facts.incarnation, f.payload),
@@ -243,6 +250,8 @@ class Node:
         self.iteration.seen_ns = shell.elapsed_ns()
         now_ns = self.iteration.begin()
         resumed, self._resumed = self._resumed, None
+        if local.controls.exists:
+            self._cluster_version.raise_to(FINISHED, "the stored controls")
         if resumed is not None:
             self._resume(resumed, now_ns)
         elif local.settings.standalone:
@@ -318,6 +327,7 @@ class Node:
             self.quarantine.update(local.member, now_ns)
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_unfit(local.member.raft, now_ns)
+        self.controls.tick()
         self._disk_faults.tick(now_ns)
         serving = self.leadership.serving
         self._certificates.tick(now_ns, granting=serving is not None and serving.lock_manager.gate_open)
@@ -609,7 +619,7 @@ class Node:
             self._stopped,
         )
         loop = LoopStatus(self.iteration.stalls, self.raft_inbox.foreign_messages)
-        return self._status.status(membership, loop, self.shutdown)
+        return self._status.status(membership, loop, self.controls.summary(), self.shutdown)
 
     def reload(self, settings: NodeSettings) -> None:
         """Use the settings that need no restart. A session closes if it loses its secret, name or some scope."""

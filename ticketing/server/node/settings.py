@@ -12,7 +12,7 @@ from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.models import SESSIONS_DEFAULT
 from ticketing.protocol.rights import Rights
 from ticketing.server.locks.manager.admission.capacity import ManagerLimits
-from ticketing.server.node.state_files import LeaseBound, StoredCover
+from ticketing.server.node.state_files import ControlsDocument, LeaseBound, StoredCover
 from ticketing.server.raft.types import MIB, RaftSettings
 
 NODES = "nodes.json"
@@ -133,6 +133,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The generation of the list in `places`."""
     stored_nodes: NodeList | None = None
     """The content of `state/nodes.json`."""
+    stored_controls: ControlsDocument | None = None
+    """The content of `state/controls.json`."""
     standalone: bool = False
     client_tokens: tuple[str, ...] = ()
     """Client tokens with full rights. The empty token is accepted only if `named_tokens` is empty too."""

@@ -6,7 +6,9 @@ from typing import Annotated
 import msgspec
 
 from ticketing.common.units import MS, RATE_PER_MILLE, SECOND
+from ticketing.server.locks.controls import Controls
 
+CONTROLS = "controls.json"
 PERMIT = "permit.json"
 RECORD = "record.json"
 FLOOR = "floor.json"
@@ -153,3 +155,19 @@ def _every_member_reports(bounds: Sequence[LeaseBound]) -> bool:
 def with_rate_margin(duration_ns: int) -> int:
     """Lengthen a duration by the 0.2 % that the rates of two elapsed clocks may differ."""
     return duration_ns * 1000 // RATE_PER_MILLE
+
+
+type ControlsVersion = tuple[int, int, int]
+"""The writing leader's domain, as its first fencing token, then its term and a serial number. The highest wins."""
+
+
+class ControlsDocument(msgspec.Struct, frozen=True):
+    """The content of `controls.json`."""
+
+    version: ControlsVersion = (0, 0, 0)
+    controls: Controls = Controls()
+
+    @property
+    def exists(self) -> bool:
+        """Whether a leader has written it."""
+        return any(self.version)

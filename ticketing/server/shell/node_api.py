@@ -9,6 +9,7 @@ from typing import Protocol
 from ticketing.protocol.reports.models import NodeStatus
 from ticketing.server.node.events import EventLog
 from ticketing.server.node.management.commands import Commands
+from ticketing.server.node.management.controls import ControlCommands
 from ticketing.server.node.management.history import HistoryQueries
 from ticketing.server.node.management.history_peers import HistoryPeers
 from ticketing.server.node.management.queries import Queries
@@ -85,6 +86,7 @@ class NodeApi(Protocol):
     history: HistoryQueries
     history_peers: HistoryPeers
     operations: Commands
+    controls: ControlCommands
 
     def clock_source(
         self, *, synchronised: bool, detail: str, lost: bool = False, error_ratio: float | None = None

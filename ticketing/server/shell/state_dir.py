@@ -19,12 +19,14 @@ from ticketing.common.durable import sync_file, sync_folder
 from ticketing.protocol.fields import TOKEN_LIMIT
 from ticketing.server.node.settings import NODES, NodeList, NodeSettings, OperatorCommand
 from ticketing.server.node.state_files import (
+    CONTROLS,
     FLOOR,
     LEASES,
     LEASES_COPY,
     PERMIT,
     RECORD,
     REPLACE,
+    ControlsDocument,
     LeaseBound,
     StoredCover,
 )
@@ -87,6 +89,7 @@ class StoredState(NamedTuple):
     earlier_formed_ms: int = 0
     state_doubt: str = ""
     stored_cover: StoredCover | None = None
+    stored_controls: ControlsDocument | None = None
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """Return the settings with these values filled in."""
@@ -147,6 +150,7 @@ def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredSta
         record.formed_ms if record is not None else 0,
         doubt if record is not None else "",
         leases.cover(),
+        _read(folder / CONTROLS, ControlsDocument),
     )
 
 

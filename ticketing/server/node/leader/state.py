@@ -164,6 +164,11 @@ class ServingLeader:
         if manager.barriers.wanted:
             manager.barriers.begin(raft.begin_barrier())
 
+    @property
+    def has_unproposed(self) -> bool:
+        """Whether some commands are decided, and not yet in the log."""
+        return bool(self._entries or self.lock_manager.proposals.has_pending)
+
     def applied(self, commands: list[LockCommand], outcomes: list[int], now_ns: int, *, mine: bool) -> None:
         """Respond to the requests of an applied batch. `mine` says that this term proposed it."""
         if self._slack <= 0:

@@ -99,6 +99,12 @@ class Leadership:
             self.leader.lock_manager.weights_allowed = self._local.cluster_version >= WEIGHTS
             self.leader.lock_manager.pools_allowed = self._local.cluster_version >= FINISHED
 
+    def apply_controls(self) -> None:
+        """Give this term's lock manager, if there is one, the operator's controls."""
+        if self.leader is not None:
+            self.leader.lock_manager.set_controls(self._local.controls.controls)
+            self.leader.due_ns = 0
+
     def sync(self, member: MemberState, now_ns: int) -> bool:
         """Match the leader state and the sessions to Raft's role. Return whether deferred requests remain."""
         clients, raft, state = self._clients, member.raft, member.state
@@ -182,6 +188,7 @@ class Leadership:
             member, self._clock, self._records, settings, self.stats, clients.output.dirty
         )
         self.apply_cluster_version()
+        self.apply_controls()
         clients.sessions.term_manager = self.leader.lock_manager
         clients.requests.defer()
         token_raise = self.leader.token_raise

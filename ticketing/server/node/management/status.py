@@ -100,7 +100,11 @@ class StatusReporter:
         self._failed_waits = failed_waits
 
     def status(
-        self, membership: models.MembershipStatus, loop: models.LoopStatus, shutdown: Shutdown
+        self,
+        membership: models.MembershipStatus,
+        loop: models.LoopStatus,
+        controls: models.ControlSummary,
+        shutdown: Shutdown,
     ) -> models.NodeStatus:
         """Return the whole status, except for the part about the process."""
         local, clients, peers, member = self._local, self._clients, self._peers, self._local.member
@@ -142,6 +146,7 @@ class StatusReporter:
             counters=clients.counters | lock_counters,
             clock=self.clock(),
             loop=loop,
+            controls=controls,
         )
         if member is None:
             return status

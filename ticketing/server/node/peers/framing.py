@@ -44,6 +44,7 @@ class PeerKind(IntEnum):
     MOVES = 16
     CERTIFICATE = 17
     HISTORY = 18
+    CONTROLS = 19
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

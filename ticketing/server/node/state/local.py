@@ -3,6 +3,7 @@
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.state.members import MemberRecord
 from ticketing.server.node.state.replicated import ReplicatedState
+from ticketing.server.node.state_files import ControlsDocument
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.types import Member
 
@@ -63,6 +64,7 @@ class LocalProcess:
     __slots__ = (
         "active_ns",
         "cluster_version",
+        "controls",
         "incarnation",
         "joining_domain",
         "member",
@@ -86,6 +88,8 @@ class LocalProcess:
         """The id of the domain that has accepted this process, while its record is being written."""
         self.retirement = ""
         """Why the node list excludes this installation, or "". Only `NodeLists` sets it."""
+        self.controls = settings.stored_controls or ControlsDocument()
+        """The operator's newest controls. Only `ControlStore` sets them."""
         self.cluster_version = settings.cluster_version
         """The version in force, which can be above that of the settings. Only `ClusterVersion` raises it."""
 
