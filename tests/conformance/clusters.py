@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import json
+import uuid
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 from tests.support.cluster import Cluster, NodeProcess, run_ticketing
+from tests.support.waiting import until_async
 
 STARTUP_S = 60.0
 STABLE_RAFT = """
@@ -107,6 +109,22 @@ async def command(cluster: Cluster, *words: str) -> str:
     done = await asyncio.to_thread(run_ticketing, *words, folder=cluster.folder, within_s=3 * STARTUP_S)
     assert done.status == 0, done
     return done.out
+
+
+async def control(cluster: Cluster, action: str, key: str, **fields: object) -> None:
+    """Change a pool or a pause as an operator does, who repeats the request if the leader changes."""
+
+    async def changed() -> bool:
+        body = {"id": str(uuid.uuid4()), "action": action, "key": key, **fields}
+        try:
+            await (await cluster.leader()).admin_request("POST", "/v1/controls", body)
+        except ConnectionError as error:
+            if "HTTP/1.1 4" in str(error):
+                raise
+            return False
+        return True
+
+    await until_async(changed, f"{action} {key}", STARTUP_S)
 
 
 async def move(cluster: Cluster, old: NodeProcess, host: str) -> None:

@@ -144,7 +144,7 @@ class Broker:
     def lock(
         self, *keys: str, limit: int | None = None, wait: float = 60, lease: float = 120, **options: Any
     ) -> Acquire:
-        """Start `lock`, `lock_all` or, with a limit, `semaphore`. `options` are optional fields of the call."""
+        """Start `lock`, `lock_all` or, with a limit or `pool`, `semaphore`. `options` are the optional fields."""
         times = {"wait_ms": milliseconds(wait), "lease_ms": milliseconds(lease), "budget_ms": 0}
         return Acquire(self.driver, self.begin("lock", keys=keys, limit=limit, **times, **options))
 

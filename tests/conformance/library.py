@@ -85,6 +85,7 @@ class CallError(Exception):
         self.kind: str = answer["error"]
         self.message: str = answer.get("message", "")
         self.unavailable: bool = answer.get("unavailable", False)
+        self.pause: dict[str, Any] | None = answer.get("pause")
         self.field: str = answer.get("field", "")
         self.value: str | None = answer.get("value")
         self.range: str = answer.get("range", "")

@@ -13,8 +13,8 @@ from tests.conformance.library import Driver, Library
 
 CONCURRENCY = 32
 SCENARIO_S = 120.0
-REAL = "clusters"
-"""The subject whose scenarios use real nodes."""
+REAL = ("clusters", "cluster_controls")
+"""The subjects whose scenarios use real nodes."""
 PROMPT = ("planned-changes-of-leader", "bounded-waits")
 """The sections whose scripted servers must answer within 1 s or 500 ms, so they do not share the busy start."""
 Outcomes = dict[str, Exception | None]
@@ -30,8 +30,10 @@ def run_scenarios(library: Library, scenarios: Sequence[Scenario], folder: Path)
     """
     alone = [[scenario] for scenario in scenarios if scenario.alone]
     together = [scenario for scenario in scenarios if not scenario.alone]
-    real = [scenario for scenario in together if scenario.subject == REAL]
-    prompt = [scenario for scenario in together if scenario.subject != REAL and scenario.section in PROMPT]
+    real = [scenario for scenario in together if scenario.subject in REAL]
+    prompt = [
+        scenario for scenario in together if scenario.subject not in REAL and scenario.section in PROMPT
+    ]
     scripted = [scenario for scenario in together if scenario not in (*real, *prompt)]
 
     def run(group: Sequence[Scenario]) -> Outcomes:

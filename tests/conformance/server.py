@@ -49,6 +49,12 @@ class Request(NamedTuple):
         """Reply to an `I` with `S`."""
         self.session.send(wire.state(self.frame.number, self.frame.key, version, *holders, **fields))
 
+    def explain(self, cause: str, number: int = 0, who: str = "", reason: str = "", key: str = "") -> None:
+        """Send `Z`, by default about the request's first key. The reply must follow."""
+        assert self.session.reads_explanations, "the client has not sent `Z`"
+        key = key or self.frame.key.decode()
+        self.session.send(wire.explanation(self.frame.number, cause, key, number, who, reason))
+
     def answer(self, opcode: str) -> None:
         """Reply with an opcode that echoes the request's number and key.
 
@@ -69,6 +75,7 @@ class Session(asyncio.Protocol):
         self.hello = b""
         self.hello_at = 0.0
         self.reads_queue_full = False
+        self.reads_explanations = False
         self.learns_members = False
         self.clock_samples: list[Frame] = []
         self.received = bytearray()
@@ -104,6 +111,7 @@ class Session(asyncio.Protocol):
     def usual_banner(self) -> bytes:
         server = self.server
         head = "TICKETING/1+x+w+r+i+m+f+c"
+        head += "+p" if server.explains else ""
         head += "+o" if server.in_outage else ""
         head += "+s" if server.standalone else ""
         head += f"+u={server.cluster_id}" if server.cluster_id else ""
@@ -138,21 +146,28 @@ class Session(asyncio.Protocol):
             self.end()
             return
         for frame in frames:
-            if frame.opcode == "H":
-                self.hello, self.hello_at = frame.raw, time.monotonic()
-            elif frame.opcode == "F":
-                if frame.raw != b"F\n" or self.reads_queue_full:
-                    self.server.fault = f"unexpected frame {frame.raw!r}"
-                self.reads_queue_full = True
-            elif frame.opcode == "O":
-                if frame.raw != b"O\n" or self.learns_members or not self.server.cluster_id:
-                    self.server.fault = f"unexpected frame {frame.raw!r}"
-                self.learns_members = True
-                self.send(wire.text("O", " ".join(self.server.members or [self.server.address])))
-            elif frame.opcode == "W" and frame.number == 0:
-                self.clock_samples.append(frame)
-            elif frame.opcode != "\n":
-                self.server.take(Request(self, frame, time.monotonic()))
+            self._handle(frame)
+
+    def _handle(self, frame: Frame) -> None:
+        if frame.opcode == "H":
+            self.hello, self.hello_at = frame.raw, time.monotonic()
+        elif frame.opcode == "F":
+            if frame.raw != b"F\n" or self.reads_queue_full:
+                self.server.fault = f"unexpected frame {frame.raw!r}"
+            self.reads_queue_full = True
+        elif frame.opcode == "Z":
+            if frame.raw != b"Z\n" or self.reads_explanations or not self.server.explains:
+                self.server.fault = f"unexpected frame {frame.raw!r}"
+            self.reads_explanations = True
+        elif frame.opcode == "O":
+            if frame.raw != b"O\n" or self.learns_members or not self.server.cluster_id:
+                self.server.fault = f"unexpected frame {frame.raw!r}"
+            self.learns_members = True
+            self.send(wire.text("O", " ".join(self.server.members or [self.server.address])))
+        elif frame.opcode == "W" and frame.number == 0:
+            self.clock_samples.append(frame)
+        elif frame.opcode != "\n":
+            self.server.take(Request(self, frame, time.monotonic()))
 
     def first_line(self) -> None:
         """Finish the handshake."""
@@ -211,6 +226,8 @@ class Server:
         """Delays everything that the server sends."""
         self.scripts_inspections = False
         """Whether the scenario sees `I`. Otherwise the server refuses it, as clients ask after every timeout."""
+        self.explains = False
+        """The banner has `+p`, so the client must ask for explanations."""
         self.standalone = False
         self.domain: str | None = DOMAIN
         self.cluster_id = ""

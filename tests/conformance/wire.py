@@ -52,7 +52,7 @@ def frames(buffer: bytearray) -> list[Frame]:
     while buffer:
         opcode = chr(buffer[0])
         header = ID_HEADERS.get(opcode, 1)
-        if opcode not in ID_HEADERS and opcode not in ("H", "F", "O", "\n"):
+        if opcode not in ID_HEADERS and opcode not in ("H", "F", "O", "Z", "\n"):
             raise ValueError(f"unknown client opcode {opcode!r}: {bytes(buffer[:40])!r}")
         end = 0 if opcode == "\n" else buffer.find(b"\n", header)
         if end < 0:
@@ -155,6 +155,11 @@ def state(
         *(each for one in holders for each in one),
     ]
     return numbered("S", ident, "\r".join(map(str, fields)).encode())
+
+
+def explanation(ident: int, cause: str, key: str, number: int = 0, who: str = "", reason: str = "") -> bytes:
+    """`Z` of a server."""
+    return numbered("Z", ident, "\r".join((cause, key, str(number), who, reason)).encode())
 
 
 def text(opcode: str, words: str) -> bytes:

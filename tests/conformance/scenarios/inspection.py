@@ -24,7 +24,9 @@ async def an_inspection_is_repeated_until_a_leader_answers(ctx: Context) -> None
     (await server.next("I")).session.end()
     (await server.next("I")).state(3, wire.holder(5, note="é x", limit=4, slot=2), waiting=7)
     holder = {"token": "5", "name": "job host 7", "note": "é x", "shared": False, "slot": 2, "weight": 1}
-    assert await call.answer() == {"holders": [holder], "in_use": 1, "waiting": 7, "blocked_by": None}
+    expected = {"holders": [holder], "in_use": 1, "waiting": 7, "blocked_by": None}
+    state = await call.answer()
+    assert {name: state[name] for name in expected} == expected
 
 
 @scenario("client-library")
