@@ -234,7 +234,7 @@ def buy(request, seat):
     try:
         with transaction.atomic():
             Sale.objects.using("default").count()
-            return SimpleNamespace(status_code=200 if sell(seat, request.customer.name) else 409)
+            return SimpleNamespace(status_code=200 if sell(seat, request.customer.token) else 409)
     except TicketError, StaleTokenError, Error:
         return SimpleNamespace(status_code=503)
 """
