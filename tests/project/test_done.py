@@ -73,6 +73,14 @@ def node_is_silent(path, method="GET"):
     return prepare
 
 
+def paused(key, *, prefix=False):
+    def prepare(s):
+        for method in ("GET", "POST"):
+            s.admin.on(method, "/v1/controls", {"pauses": [{"key": key, "prefix": prefix, "reason": "r"}]})
+
+    return prepare
+
+
 def history(gap=None, events=0):
     def prepare(s):
         gaps = [{"from_ms": 0, "to_ms": 1 << 50, "why": gap}] if gap else []
@@ -183,6 +191,15 @@ ROWS = [
         both(HELD, MORE, fails("/v1/locks/k/revoke", "POST")),
         1,
         "revoked 0 of 1",
+    ),
+    Row("locks pause k --reason r", fails("/v1/controls", "POST"), 1, "out of sorts"),
+    Row("locks pause k --reason r --wait --timeout 0", both(HELD, paused("k")), 3, "still held"),
+    Row("locks pause k --reason r --wait", both(HELD, paused("j")), 1, "has ended"),
+    Row("locks resume k/1", paused("k/", prefix=True), 9, "still paused"),
+    Row("pool list", fails("/v1/controls"), 1, "out of sorts"),
+    *(
+        Row(f"pool {words}", fails("/v1/controls", "POST"), 1, "out of sorts")
+        for words in ("set k --limit 2", "disable k 0 --reason r", "enable k 0", "remove k")
     ),
     # Inspecting
     Row("status", no_leader, 7),

@@ -40,7 +40,7 @@ def permissions(path):
 
 
 def test_first_push_creates_private_files_for_the_service_user(remote):
-    assert inspect(TARGET, FILES, "state") == (dict.fromkeys(FILES, "absent"), [], 0)
+    assert inspect(TARGET, FILES, "state") == (dict.fromkeys(FILES, "absent"), [], b"")
     assert not remote.exists()
     write(TARGET, FILES, {})
     assert contents(remote) == FILES
@@ -49,7 +49,7 @@ def test_first_push_creates_private_files_for_the_service_user(remote):
     assert inspect(TARGET._replace(destination="ticketing@a.example"), FILES, "state") == (
         DIGESTS,
         ["permit.json"],
-        0,
+        FILES["node.toml"],
     )
     for text in (
         "# revision = 99\r\n[secrets]\r\nrevision = 17\r\nrevision_digest = '99'",
@@ -57,7 +57,8 @@ def test_first_push_creates_private_files_for_the_service_user(remote):
         "\ufeff# Token revision: 17 ab\r[node]\r",
     ):
         (remote / "node.toml").write_bytes(text.encode())
-        assert inspect(TARGET, FILES, "state")[1:] == (["permit.json"], 17)
+        found = inspect(TARGET, FILES, "state")
+        assert (found.state, found.revision) == (["permit.json"], 17)
     (remote / "empty").touch()
     assert read(TARGET, ["tls/-a key", "none", "empty"]) == {
         "tls/-a key": FILES["tls/-a key"],

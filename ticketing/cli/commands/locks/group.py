@@ -3,7 +3,7 @@
 from ticketing.cli.options import example, new_app
 from ticketing.cli.typer_classes import lazy_group
 
-_COMMANDS = ("list", "show", "history", "stats", "revoke")
+_COMMANDS = ("list", "show", "history", "stats", "pause", "resume", "revoke")
 
 app = new_app(
     cls=lazy_group({"Commands": {name: f"locks.{name}" for name in _COMMANDS}}), no_args_is_help=True
@@ -12,4 +12,4 @@ app = new_app(
 
 @app.callback(epilog=example("ticketing locks list stock/"))
 def locks() -> None:
-    """Inspect locks, queues, waits and history, or revoke a lock."""
+    """Inspect, pause, resume and revoke locks, and read their history."""
