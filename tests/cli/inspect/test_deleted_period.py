@@ -55,3 +55,12 @@ def test_node_that_is_still_copying_leaves_no_gap_in_the_merged_answer(fake_admi
     fake_admin.on("GET", "/v1/history/grants", {"since_ms": BEGINS_MS, "gaps": [gap]}, copying)
     code, _, err = run_cli("locks", "history", "-o", "jsonl")
     assert (code, "warning" in err) == (0, False)
+
+
+def test_pieces_of_one_outage_count_as_one_gap(fake_admin, run_cli):
+    keep(fake_admin)
+    pieces = [(5_000, 5_000), (5_004, 9_000)]
+    gaps = [{"from_ms": BEGINS_MS + a, "to_ms": BEGINS_MS + b, "why": "not_recorded"} for a, b in pieces]
+    fake_admin.on("GET", "/v1/history/grants", {"since_ms": BEGINS_MS, "gaps": gaps})
+    code, _, err = run_cli("locks", "history", "-o", "jsonl")
+    assert (code, "has 1 gap" in err) == (9, True)

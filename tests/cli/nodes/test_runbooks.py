@@ -55,7 +55,7 @@ def test_replacing_every_node_in_turn_keeps_the_locks_the_history_and_the_events
     cluster.ok(*START)
     token = cluster.ok("acquire", "key", "--lease", "250")
     cluster.ok("locks", "revoke", "payroll", cluster.ok("acquire", "payroll"), "--reason", "hung", "--yes")
-    before = []
+    before, first_stop_ms = [], time.time() * 1_000
     for node in "123":
         cluster.ok("run", f"job-{node}", "--", "true")
         assert export()[: len(before)] == before
@@ -65,7 +65,8 @@ def test_replacing_every_node_in_turn_keeps_the_locks_the_history_and_the_events
         until_sync(lambda: cluster.run("status", "--check")[0] == 0)
     assert (export(), len(before)) == (before, 5)
     assert len(json.loads(cluster.ok("locks", "stats", "--json"))["rows"]) == 5
-    assert "The replacement of node-1 began" in cluster.ok("events", "--since", "1h", "--all")
+    events = map(json.loads, cluster.ok("events", "--since", "1h", "--json").splitlines())
+    assert "domain" in [event.get("what") for event in events if event["time_ms"] < first_stop_ms]
     cluster.ok("release", "key", token)
 
 

@@ -33,6 +33,9 @@ from ticketing.protocol.reports.models import (
 )
 from ticketing.protocol.reports.slots import mask_of, name_slots
 
+SAME_GAP_MS = 1_000
+"""The nodes' times for one outage differ slightly. The pieces that this leaves count as one gap."""
+
 
 async def read_histories(client: AdminClient, query: Mapping[str, Any]) -> list[Reply]:
     """Send a search to every node. Only one that has just proved to be alive gets the time for a long search."""
@@ -151,7 +154,7 @@ def _common_gaps(histories: Sequence[Coverage]) -> list[HistoryGap]:
             for other in missing
         )
         common = joined_gaps(gap for gap in overlaps if gap.from_ms <= gap.to_ms)
-    return common
+    return joined_gaps(common, SAME_GAP_MS)
 
 
 def _cause(*causes: str) -> str:
@@ -161,11 +164,11 @@ def _cause(*causes: str) -> str:
     return next((each for each in (NOT_SEARCHED, SAMPLED) if each in causes), NOT_RECORDED)
 
 
-def joined_gaps(gaps: Iterable[HistoryGap]) -> list[HistoryGap]:
-    """Join the gaps that overlap and have the same cause. The result is in the order of their starts."""
+def joined_gaps(gaps: Iterable[HistoryGap], within_ms: int = 0) -> list[HistoryGap]:
+    """Join the gaps that have the same cause and lie at most `within_ms` apart, in the order of their starts."""
     joined: list[HistoryGap] = []
     for gap in sorted(gaps, key=lambda gap: (gap.why, gap.from_ms)):
-        if joined and joined[-1].why == gap.why and gap.from_ms <= joined[-1].to_ms:
+        if joined and joined[-1].why == gap.why and gap.from_ms <= joined[-1].to_ms + within_ms:
             joined[-1] = HistoryGap(joined[-1].from_ms, max(joined[-1].to_ms, gap.to_ms), gap.why)
         else:
             joined.append(gap)

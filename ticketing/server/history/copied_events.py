@@ -62,7 +62,8 @@ def trim(db: Connection, oldest_ms: int, count_max: int) -> int:
 
 def following(db: Connection, own_name: str, after: EventCursor) -> tuple[list[CopiedEvent], EventCursor]:
     """Return some of the node's own and its copied events for a peer, and the cursor after them."""
-    events, last_ids = [], []
+    events: list[CopiedEvent] = []
+    last_ids = []
     tables = (("events", ":name", "json_extract(event, '$.number')"), ("copied_events", "node", "number"))
     for (table, node, number), last_id in zip(tables, after, strict=True):
         if last_id > (db.value(f"SELECT max(id) FROM {table}") or 0):  # noqa: S608
