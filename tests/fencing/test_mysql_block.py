@@ -58,7 +58,9 @@ def engine(real_mysql_url):
         ("pymysql", False, 1, 5, 6),
     ],
 )
-def test_round_trips(url, request, monkeypatch, driver, borrowed, own, added, added_on_mysql_with_the_limit):
+def test_round_trips(
+    broker, url, request, monkeypatch, driver, borrowed, own, added, added_on_mysql_with_the_limit
+):
     def count(connection, *command):
         sent.append(command)
         send(connection, *command)
@@ -68,11 +70,14 @@ def test_round_trips(url, request, monkeypatch, driver, borrowed, own, added, ad
         (db := till.connection).commit()
         source = {"connect": lambda: nullcontext(db)} if borrowed else {"connection": db}
         monkeypatch.setattr(pymysql.Connection, "_execute_command", count)
-        for token, idle_timeout in (1, math.inf), (1, math.inf), (2, 60), (3, None):
+        for reentrant, idle_timeout in (False, math.inf), (False, 60), (False, None), (True, None):
             sent.clear()
-            with fenced_transaction(FakeTicket(token=token), idle_timeout=idle_timeout, **source):
+            with fenced_transaction(
+                broker.lock("key", reentrant=reentrant), idle_timeout=idle_timeout, **source
+            ):
                 pass
-            assert len(sent) == own + (added if idle_timeout == math.inf else with_the_limit), sent
+            counter = 1 if reentrant else 0  # Only a ticket that can write again counts its transactions.
+            assert len(sent) == own + counter + (added if idle_timeout == math.inf else with_the_limit), sent
 
     on_mariadb = added + (1 if "autocommit" in driver else 2)  # One statement restores both settings.
     with_the_limit = added_on_mysql_with_the_limit if "mysql_server" in request.fixturenames else on_mariadb

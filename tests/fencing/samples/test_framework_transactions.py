@@ -23,12 +23,21 @@ CASES = [f"{server}:{level}" for server in ("postgresql", "mariadb", "mysql") fo
 IN_CI = [*CASES[:5], "sqlite:SERIALIZABLE"]
 
 
+class SerializableMySQL(MySQL):
+    def has_waiter(self):
+        """MySQL's status page leaves out a transaction that waits before its first write."""
+        with self._connection.cursor() as cursor:
+            cursor.execute("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'")
+            return int(cursor.fetchone()[1]) > 0
+
+
 @pytest.fixture
 def store(case, request):
     if (server := case.partition(":")[0]) in ("postgresql", "sqlite"):
         yield request.getfixturevalue(server)
     else:
-        with closing(MySQL(request.getfixturevalue(f"{server}_server"))) as store:
+        kind = SerializableMySQL if case == "mysql:SERIALIZABLE" else MySQL
+        with closing(kind(request.getfixturevalue(f"{server}_server"))) as store:
             yield store
 
 
