@@ -19,6 +19,7 @@ from ticketing.client import (
     KeyState,
     LeaseLost,
     OnceResult,
+    Pause,
     Ticket,
     TicketBroker,
     TicketError,
@@ -83,6 +84,13 @@ def seconds(milliseconds: int) -> int | float:
     return milliseconds / 1000 if rest else whole
 
 
+def describe_pause(pause: Pause | None) -> dict[str, Any] | None:
+    if pause is None:
+        return None
+    until_ms = round(pause.until.timestamp() * 1000) if pause.until else 0
+    return {"key": pause.key, "who": pause.who, "reason": pause.reason, "until_ms": until_ms}
+
+
 def describe(state: KeyState) -> dict[str, Any]:
     holders = [
         {
@@ -100,6 +108,8 @@ def describe(state: KeyState) -> dict[str, Any]:
         "in_use": state.in_use,
         "waiting": state.waiting,
         "blocked_by": state.blocked_by,
+        "pause": describe_pause(state.pause),
+        "pool_limit": state.pool_limit,
     }
 
 
@@ -209,6 +219,8 @@ class Driver:
             response = {"error": str(error.kind), "message": str(error), **given}
         except TicketError as error:
             response = {"error": str(error.kind), "message": str(error), "unavailable": error.unavailable}
+            if error.pause:
+                response["pause"] = describe_pause(error.pause)
             if isinstance(error.__cause__ or error, WorkError):
                 response["error"] = "work"
         except UnknownCallError as error:
@@ -267,7 +279,7 @@ class Driver:
             if name in call
         }
         options |= {name: call[name] for name in ("shared", "allow_other_limits", "note") if call.get(name)}
-        if call.get("limit") is not None:
+        if call.get("limit") is not None or call.get("pool"):
             lock = broker.semaphore(keys[0], call["limit"], **options)
         else:
             lock = broker.lock(keys[0], **options) if len(keys) == 1 else broker.lock_all(keys, **options)

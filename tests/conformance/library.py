@@ -32,6 +32,11 @@ class Library(NamedTuple):
     has_acquire: bool = False
     """Whether the library has the contract's `acquire` beside its locks."""
 
+    @property
+    def errors_carry_pause(self) -> bool:
+        """Whether an error has the pause as a value. The variants of Rust's error cannot get another field."""
+        return self.name != "rust"
+
 
 def python_library() -> Library:
     return Library(

@@ -13,6 +13,7 @@ from tests.conformance.clusters import (
     STARTUP_S,
     Clusters,
     command,
+    control,
     killed_leader,
     move,
     rolling_restart,
@@ -184,6 +185,59 @@ async def test_exclusion_tokens_and_order_hold_across_libraries(
         ):
             await recovery.enter_async_context(fault(cluster))
         await cluster.wait_healthy(STARTUP_S)
+
+
+async def test_libraries_share_a_pool_while_an_operator_changes_it(
+    cluster: Cluster, brokers: dict[str, Broker]
+) -> None:
+    ledger, over = Ledger(), False
+    grants: list[tuple[str, Ticket]] = []
+
+    async def share(library: str, **options: int) -> None:
+        while not over:
+            ticket = await take(brokers[library], "gpu", **options)
+            grants.append((library, ticket))
+            async with ledger.holding(library, ticket):
+                await asyncio.sleep(0.01)
+
+    async def newest_token() -> int:
+        """Fencing tokens rise across keys, so a higher one belongs to a later grant."""
+        ticket = await take(next(iter(brokers.values())), "now")
+        await release_with_failover(ticket)
+        return ticket.token
+
+    async def expect_slots(slots: set[int]) -> None:
+        since = await newest_token()
+
+        def used() -> bool:
+            later = [(library, ticket) for library, ticket in grants if ticket.token > since]
+            seen = {slot for _, ticket in later for slot in ticket.slots or ()}
+            assert seen <= slots
+            return seen == slots and {library for library, _ in later} == set(brokers)
+
+        await until(used, f"every library gets permits, and all of {slots} are used", STARTUP_S)
+
+    await control(cluster, "set", "gpu", limit=3)
+    async with asyncio.TaskGroup() as callers:
+        for library in brokers:
+            for options in {"pool": True}, {"pool": True, "weight": 2}, {"limit": PERMITS, "weight": 2}:
+                callers.create_task(share(library, **options))
+        await expect_slots({0, 1, 2})
+        await control(cluster, "set", "gpu", limit=5)
+        await expect_slots({0, 1, 2, 3, 4})
+        await control(cluster, "disable", "gpu", slot=1)
+        async with killed_leader(cluster):
+            await expect_slots({0, 2, 3, 4})
+        await control(cluster, "pause", "gpu")
+        paused_at = await newest_token()
+        await control(cluster, "set", "gpu", limit=3)
+        await until(
+            lambda: {ticket.token for _, ticket in grants} <= ledger.released, "the pool drains", STARTUP_S
+        )
+        assert max(ticket.token for _, ticket in grants) < paused_at
+        await control(cluster, "resume", "gpu")
+        await expect_slots({0, 2})
+        over = True
 
 
 async def test_programs_and_the_history_outlive_every_host(

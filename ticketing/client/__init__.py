@@ -20,7 +20,7 @@ from ticketing.client.errors import (
     Unavailable,
     Unsupported,
 )
-from ticketing.client.key_state import Holder, KeyState
+from ticketing.client.key_state import Holder, KeyState, Pause
 from ticketing.client.lock import Lock
 from ticketing.client.mutex import Mutex
 from ticketing.client.once import Once, OnceResult
@@ -53,6 +53,7 @@ __all__ = [
     "NotConnected",
     "Once",
     "OnceResult",
+    "Pause",
     "QueueFull",
     "ServerBusy",
     "Ticket",

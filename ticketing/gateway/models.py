@@ -4,6 +4,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from ticketing import client
 from ticketing.protocol.fields import (
     HOLDERS_LISTED_MAX,
     KEY_BYTES_MAX,
@@ -31,12 +32,18 @@ Keys = Annotated[
 Limit = Annotated[
     int, Meta(ge=1, le=PERMITS_MAX, description="Makes `key` a semaphore with this many permits.")
 ]
+Pool = Annotated[
+    bool,
+    Meta(
+        description="Makes `key` a semaphore with the limit that an operator has set with `ticketing pool set`."
+    ),
+]
 Weight = Annotated[
     int,
     Meta(
         ge=1,
         le=PERMITS_MAX,
-        description="How many of the semaphore's permits to take together, at most `limit`. The default is 1.",
+        description="How many of the semaphore's permits to take together, at most its limit. The default is 1.",
     ),
 ]
 Shared = Annotated[
@@ -108,11 +115,12 @@ ValidMs = Annotated[
 
 
 class Acquire(Struct, forbid_unknown_fields=True):
-    """Give `key` for a lock or a reader, `keys` for a key set, or `key` and `limit` for a semaphore's permits."""
+    """Give `key` for a lock or a reader, `keys` for a key set, or `key` with `limit` or `pool` for permits."""
 
     key: Key | UnsetType = UNSET
     keys: Keys | UnsetType = UNSET
     limit: Limit | UnsetType = UNSET
+    pool: Pool = False
     weight: Weight | UnsetType = UNSET
     shared: Shared = False
     allow_other_limits: OtherLimits = False
@@ -125,14 +133,21 @@ class Acquire(Struct, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         if (self.key is UNSET) == (self.keys is UNSET):
             raise ValueError("Expected either `key` or `keys`")
-        if self.keys is not UNSET and self.limit is not UNSET:
-            raise ValueError("A semaphore has one name; use `limit` with `key`")
-        if self.shared and (self.keys is not UNSET or self.limit is not UNSET):
-            raise ValueError("A reader locks one key; use `shared` without `keys` and `limit`")
+        if self.pool and self.limit is not UNSET:
+            raise ValueError("The cluster stores a pool's limit; use either `pool` or `limit`")
+        if self.keys is not UNSET and self.takes_permits:
+            raise ValueError("A semaphore has one name; use `limit` or `pool` with `key`")
+        if self.shared and (self.keys is not UNSET or self.takes_permits):
+            raise ValueError("A reader locks one key; use `shared` without `keys`, `limit` and `pool`")
         if self.allow_other_limits and self.limit is UNSET:
             raise ValueError("Only a semaphore has a limit; use `allow_other_limits` with `limit`")
-        if self.weight is not UNSET and self.limit is UNSET:
-            raise ValueError("Only a semaphore has permits; use `weight` with `limit`")
+        if self.weight is not UNSET and not self.takes_permits:
+            raise ValueError("Only a semaphore has permits; use `weight` with `limit` or `pool`")
+
+    @property
+    def takes_permits(self) -> bool:
+        """Whether the request is for a semaphore."""
+        return self.pool or self.limit is not UNSET
 
 
 class Grant(Struct, omit_defaults=True):
@@ -215,6 +230,26 @@ class Holder(Struct, omit_defaults=True):
     weight: Annotated[int | None, Meta(description="How many of a semaphore's permits it holds.")] = None
 
 
+class Pause(Struct):
+    """An operator has stopped new grants of a key. Escape the author and the reason for display."""
+
+    key: Key
+    who: Annotated[str, Meta(description="The operator's own name and address.")]
+    reason: str
+    until_ms: Annotated[
+        int | None,
+        Meta(description="The Unix time in milliseconds at which the pause ends by itself, if it does."),
+    ]
+
+    @classmethod
+    def of(cls, pause: client.Pause | None) -> Pause | None:
+        """Convert the library's value."""
+        if pause is None:
+            return None
+        until_ms = None if pause.until is None else round(pause.until.timestamp() * 1000)
+        return cls(pause.key, pause.who, pause.reason, until_ms)
+
+
 class KeyState(Struct):
     """Who holds and awaits a key. It may have changed by the time it arrives."""
 
@@ -230,6 +265,10 @@ class KeyState(Struct):
         ),
     ]
     in_use: Annotated[int, Meta(description="A semaphore's permits in use. For other locks, `holder_count`.")]
+    pause: Pause | None = None
+    pool_limit: Annotated[int | None, Meta(description="The limit of a pool, including disabled slots.")] = (
+        None
+    )
 
 
 class Health(Struct):
@@ -238,7 +277,7 @@ class Health(Struct):
     ok: bool
 
 
-class ProblemDetails(Struct):
+class ProblemDetails(Struct, omit_defaults=True):
     """An RFC 9457 error. Programs should check `code`, because `title` and `detail` may change."""
 
     type: str
@@ -246,3 +285,6 @@ class ProblemDetails(Struct):
     status: int
     title: str
     detail: str
+    pause: Annotated[
+        Pause | None, Meta(description="With `timeout` or `busy`: the pause that prevented the grant.")
+    ] = None

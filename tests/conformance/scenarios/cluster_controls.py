@@ -3,7 +3,7 @@
 from tests.conformance.clusters import control
 from tests.conformance.context import Context, scenario
 from tests.conformance.scenarios.clusters import connected
-from tests.conformance.scenarios.controls import SECTION
+from tests.conformance.scenarios.controls import SECTION, assert_carries
 from tests.support.cluster import until_queued
 
 
@@ -38,12 +38,12 @@ async def a_pool_grows_and_loses_a_slot_while_it_is_in_use(ctx: Context) -> None
 
 @scenario(SECTION)
 async def a_pause_keeps_its_queue_and_tells_callers_why(ctx: Context) -> None:
-    cluster, key = await ctx.cluster(), "paused/web"
+    cluster, key = await ctx.cluster(), "paused:web"
     broker = await connected(ctx, cluster)
     ticket = await broker.lock(key).ticket()
     waiters = [broker.lock(key)]
     await until_queued(cluster, key, 1)
-    await control(cluster, "pause", "paused/", prefix=True, reason="incident 4711", for_s=3600)
+    await control(cluster, "pause", "paused:", prefix=True, reason="incident 4711", for_s=3600)
     waiters.append(broker.lock(key))
     await until_queued(cluster, key, 2)
     assert await ticket.extended()
@@ -59,9 +59,10 @@ async def a_pause_keeps_its_queue_and_tells_callers_why(ctx: Context) -> None:
         (broker.once(key, 250).call, "busy"),
     ):
         error = await call.failure()
-        assert (error.kind, error.unavailable, error.pause) == (kind, False, state["pause"]), error
+        assert (error.kind, error.unavailable, "incident 4711" in error.message) == (kind, False, True), error
+        assert_carries(ctx, error, state["pause"])
 
-    await control(cluster, "resume", "paused/", prefix=True)
+    await control(cluster, "resume", "paused:", prefix=True)
     ticket = await waiters[0].ticket()
     assert not waiters[1].done
     assert await ticket.released()

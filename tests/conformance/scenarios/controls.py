@@ -32,8 +32,13 @@ def refuse_as_paused(request: Request, reply: str, until_ms: int = 0, key: str =
     request.answer(reply)
 
 
-def assert_paused(error: CallError, kind: str, key: str, until_ms: int = 0) -> None:
-    assert (error.kind, error.unavailable, error.pause) == (kind, False, pause(key, until_ms)), error
+def assert_carries(ctx: Context, error: CallError, expected: dict[str, object]) -> None:
+    assert error.pause == (expected if ctx.library.errors_carry_pause else None), error
+
+
+def assert_paused(ctx: Context, error: CallError, kind: str, key: str, until_ms: int = 0) -> None:
+    assert (error.kind, error.unavailable) == (kind, False), error
+    assert_carries(ctx, error, pause(key, until_ms))
     assert f"'{key}' is paused by {WHO}: {REASON}" in error.message, error
     assert ("2040" in error.message) == bool(until_ms), error
 
@@ -84,7 +89,7 @@ async def an_explanation_may_be_long_have_more_fields_and_arrive_in_pieces(ctx: 
         request.session.send(piece)
         await asyncio.sleep(0.05)
     request.answer("B")
-    assert_paused(await lock.failure(), "busy", "key")
+    assert_paused(ctx, await lock.failure(), "busy", "key")
 
 
 @scenario(SECTION)
@@ -107,11 +112,11 @@ async def an_explanation_describes_only_the_next_reply_of_its_request(ctx: Conte
     plain = await server.next("W")
     explained.explain("paused", 0, WHO, REASON)
     plain.answer("B")
-    assert (await second.failure()).pause is None
+    assert "paused" not in (await second.failure()).message
     explained.answer("V")
     server.name_leader(server.address)
     (await server.next("W")).answer("B")
-    assert (await first.failure()).pause is None
+    assert "paused" not in (await first.failure()).message
 
 
 @scenario(SECTION)
@@ -266,7 +271,7 @@ async def a_paused_key_gives_its_reason_without_a_retry_or_an_inspection(ctx: Co
         for wait, reply, kind, until_ms in (60, "T", "timeout", 0), (60, "B", "busy", UNTIL_MS):
             call = start(wait)
             refuse_as_paused(await server.next(ACQUIRE), reply, until_ms, "deploy")
-            assert_paused(await call.failure(), kind, "deploy", until_ms)
+            assert_paused(ctx, await call.failure(), kind, "deploy", until_ms)
     await server.expect_silence(0.3)
 
 
@@ -276,7 +281,7 @@ async def a_try_of_a_paused_key_is_busy_and_no_outage(ctx: Context) -> None:
     server, broker = await leader_and_broker(ctx)
     lock = broker.lock("deploy", wait=0)
     refuse_as_paused(await server.next("W"), "B")
-    assert_paused(await lock.failure(), "busy", "deploy")
+    assert_paused(ctx, await lock.failure(), "busy", "deploy")
     await server.expect_silence(0.3)
 
 
@@ -293,7 +298,7 @@ async def a_pause_without_an_author_or_a_reason_omits_them(ctx: Context) -> None
         request.explain("paused", 0, who, reason)
         request.answer("T")
         error = await lock.failure()
-        assert error.pause == {"key": "key", "who": who, "reason": reason, "until_ms": 0}, error
+        assert_carries(ctx, error, {"key": "key", "who": who, "reason": reason, "until_ms": 0})
         _, found, rest = error.message.partition(f"'key' is {text}")
         assert found, error
         assert not rest.startswith((":", " by")), error
@@ -321,7 +326,7 @@ async def the_last_request_of_a_call_reports_the_pause(ctx: Context) -> None:
     repeat = await server.next("W")
     await asyncio.sleep(repeat.frame.wait_ms / 1000)
     refuse_as_paused(repeat, "T")
-    assert_paused(await lock.failure(), "timeout", "key")
+    assert_paused(ctx, await lock.failure(), "timeout", "key")
 
 
 @scenario(SECTION)
@@ -343,7 +348,7 @@ async def a_paused_job_fails_at_once_and_is_no_skip(ctx: Context) -> None:
     assert request.frame.key == MARKER
     refuse_as_paused(request, "B")
     error = await once.call.failure()
-    assert_paused(error, "busy", "job")
+    assert_paused(ctx, error, "busy", "job")
     assert MARKER.decode() not in error.message
     await server.expect_silence(0.3)
 
@@ -360,7 +365,7 @@ async def a_pause_between_the_marker_and_the_key_frees_the_marker(ctx: Context) 
             leases.answer(request)
 
     server.answers = answer
-    assert_paused(await broker.once("job", 250).call.failure(), "busy", "job")
+    assert_paused(ctx, await broker.once("job", 250).call.failure(), "busy", "job")
     await leases.until_released(MARKER)
     server.answers = leases.answer
     once = broker.once("job", 250)

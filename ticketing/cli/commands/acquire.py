@@ -9,8 +9,8 @@ _HELP = f"""Acquire a lock and print its fencing token.
 
 The lock stays held until you release it or its lease expires.
 
-With --limit, each permit has a slot: a number below the limit that no other holder has, such as that of a test
-environment. A script reads it from --slots-file.
+With --limit or --pool, each permit has a slot: a number below the limit that no other holder has, such as that of a
+test environment. A script reads it from --slots-file.
 
 To hold it across the steps of a pipeline, add --extend and --max-time. The command prints the fencing token and
 returns, and a background process extends the lease. Nothing stops a step that has begun if the lock is lost, and a
