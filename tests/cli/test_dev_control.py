@@ -75,6 +75,23 @@ def test_a_test_expires_a_lease_and_causes_an_outage():
         assert dev.gone()
 
 
+def test_a_test_creates_a_pool_and_pauses_a_key():
+    with started() as dev:
+        ticketing = Ticketing(dev.ready["config"])
+        assert dev.send("set_pool", name="gpu", limit=2) == {"ok": True}
+        assert dev.send("pause", key="deploy", reason="incident") == {"ok": True}
+        assert ticketing.run("acquire", "gpu", "--wait", "0")[0] != 0, "a lock cannot have a pool's name"
+        assert ticketing.run("acquire", "deploy", "--wait", "0")[0] != 0
+        assert dev.send("resume", key="deploy") == dev.send("resume", key="deploy") == {"ok": True}
+        ticketing.ok("acquire", "deploy", "--wait", "0")
+
+        assert dev.send("set_pool", name="gpu", limit=0)["error"]["code"] == "bad_request"
+        assert dev.send("pause", key="a b", reason="incident")["error"]["code"] == "bad_request"
+        assert dev.send("pause", key="deploy", reason="")["error"]["code"] == "bad_request"
+        assert dev.send("stop") == {"ok": True}
+        assert dev.send("resume", key="deploy")["error"]["code"] == "stopped"
+
+
 def test_start_after_a_crash_does_not_wait_for_old_leases():
     with started() as dev:
         held = json.loads(Ticketing(dev.ready["config"]).ok("acquire", "key", "--lease", "250", "--json"))
