@@ -8,7 +8,6 @@ from pathlib import Path
 from ticketing.common.inputs.problems import ConfigError
 from ticketing.common.inputs.reader import read_toml
 from ticketing.common.inputs.values import CLUSTER_ID_DIGITS, cluster_id_problem
-from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited
 from ticketing.operate.config.load import LoadedNode
 
@@ -48,7 +47,7 @@ def id_of(nodes: Iterable[LoadedNode]) -> str:
     return next(filter(None, (node.settings.node.cluster_id for node in nodes)), "")
 
 
-def with_id(file: Path, cluster_id: str) -> Changes:
+def with_id(file: Path, cluster_id: str) -> dict[Path, bytes | None]:
     """Plan giving `admin.toml` or `client.toml` this ID. An empty one removes the key."""
     if read_toml(file).data.get("cluster_id") == (cluster_id or None):
         return {}

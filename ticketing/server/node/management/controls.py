@@ -137,7 +137,7 @@ class ControlCommands:
         if change.action in (Action.PAUSE, Action.RESUME):
             related = (pause for pause in self._pauses if pause.overlaps(change.key, prefix=change.prefix))
             return Changed(changed, pauses=tuple(related))
-        return Changed(changed, pool and self._describe(leader, change.key, pool), low)
+        return Changed(changed, None if pool is None else self._describe(leader, change.key, pool), low)
 
     def _log(self, code: Code, change: Change, who: str, after: Controls) -> None:
         values: dict[str, object] = {"limit": change.limit, "slot": change.slot}
