@@ -17,7 +17,7 @@ import uvloop
 
 from benchmarks.rawclient import RawSession, connect, owner
 from benchmarks.systems.processes import cpu_ns
-from tests.support.cluster import PROJECT, Cluster, checkout
+from tests.support.cluster import PROJECT, Cluster, NodeProcess, checkout
 from tests.support.releases import LAST_RELEASE
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply
@@ -62,6 +62,16 @@ class Load:
             self._done.set_exception(RuntimeError(f"a node refused a request: {reply}"))
 
 
+async def add_controls(leader: NodeProcess, count: int) -> None:
+    """Create pools and paused prefixes whose names resemble the load's keys, but cover none of them."""
+    for number in range(count):
+        name = f"stock/event-{2026 + number % 2}/item-{number:07d}"
+        pool = {"action": "set", "key": f"{name}/pool", "limit": 8}
+        pause = {"action": "pause", "key": f"{name}/part/", "prefix": True}
+        for change in (pool, pause):
+            await leader.admin_request("POST", "/v1/controls", change)
+
+
 async def ratio_of(programs: Sequence[Path], options: argparse.Namespace) -> float:
     """Run new clusters, because a process keeps a speed of its own. Return the second's CPU time over the first's."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
@@ -72,6 +82,8 @@ async def ratio_of(programs: Sequence[Path], options: argparse.Namespace) -> flo
         loads = []
         for cluster in clusters:
             leader = await cluster.wait_healthy(WITHIN_S)
+            if cluster is clusters[-1]:
+                await add_controls(leader, options.controls)
             session = await connect(leader.client, cluster.token, leader.tls())
             stack.callback(session.close)
             loads.append(Load(cluster, session))
@@ -107,6 +119,9 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=2_000, help="pairs a second on each cluster, at most")
     parser.add_argument("--pairs", type=int, default=300_000, help="acquires and releases in each round")
     parser.add_argument("--keys", type=int, default=200, help="the history indexes keys that recur often")
+    parser.add_argument(
+        "--controls", type=int, default=0, help="pools, and as many pauses, in this tree only"
+    )
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
     if options.keys < options.rate * TICK_S:
