@@ -26,6 +26,16 @@ class Pool(Decision, frozen=True, kw_only=True):
     disabled: dict[Annotated[int, msgspec.Meta(ge=0, lt=PERMITS_MAX)], Decision] = {}
     """By slot. A slot above the limit stays here, so that raising the limit does not enable it."""
 
+    @property
+    def in_service(self) -> int:
+        """The number of slots that new grants can get."""
+        return self.limit - sum(slot < self.limit for slot in self.disabled)
+
+    @property
+    def changed_ms(self) -> int:
+        """When its limit was set or a slot was disabled, whichever is later."""
+        return max(each.since_ms for each in (self, *self.disabled.values()))
+
 
 class Pause(Decision, frozen=True, kw_only=True):
     """A stop of all new grants on a key or prefix."""

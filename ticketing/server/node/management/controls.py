@@ -128,7 +128,7 @@ class ControlCommands:
 
         self._store.change(leader, after, finished)
         if after != before:
-            self._log(_CODES[change.action], change, who, after)
+            self._log(_CODES[change.action], change, who, before, after)
 
     def _outcome(
         self, leader: ServingLeader, change: Change, changed: bool, low: tuple[LowCaller, ...]
@@ -139,11 +139,31 @@ class ControlCommands:
             return Changed(changed, pauses=tuple(related))
         return Changed(changed, None if pool is None else self._describe(leader, change.key, pool), low)
 
-    def _log(self, code: Code, change: Change, who: str, after: Controls) -> None:
-        values: dict[str, object] = {"limit": change.limit, "slot": change.slot}
+    def _log(self, code: Code, change: Change, who: str, before: Controls, after: Controls) -> None:
+        """The event also has the former state, because `locks stats` may no longer find the earlier events."""
+        values: dict[str, object]
         if change.action in (Action.PAUSE, Action.RESUME):
             pause = (after.prefixes if change.prefix else after.keys).get(change.key)
-            values = {"prefix": change.prefix, "until_ms": pause and pause.until_ms}
+            earlier = (before.prefixes if change.prefix else before.keys).get(change.key)
+            values = {
+                "prefix": change.prefix,
+                "until_ms": pause and pause.until_ms,
+                "previous_since_ms": earlier and earlier.since_ms,
+            }
+        else:
+            former, pool = before.pools.get(change.key), after.pools.get(change.key)
+            holder = None
+            if change.action is Action.DISABLE and change.slot is not None:
+                holder = self._holder_of(change.key.encode(), change.slot)
+            values = {
+                "limit": pool and pool.limit,
+                "slot": change.slot,
+                "in_service": pool and pool.in_service,
+                "previous_limit": former and former.limit,
+                "previous_in_service": former and former.in_service,
+                "previous_since_ms": former and former.changed_ms,
+                "held_by_token": holder,
+            }
         facts = {name: value for name, value in values.items() if value is not None}
         self._shell.log(
             "audit",
@@ -154,6 +174,12 @@ class ControlCommands:
             why=change.reason,
             action=AuditAction(code),
         )
+
+    def _holder_of(self, name: bytes, slot: int) -> str | None:
+        """Return the fencing token of the grant that has a slot."""
+        semaphore = require_member(self._local).state.table.held.semaphores.get(name)
+        permits = semaphore.permits.values() if semaphore else ()
+        return next((str(held.token) for held in permits if slot in held.slots), None)
 
     def tick(self) -> None:
         """End the pauses whose time is over. A leader whose clock disagrees with the others ends none."""
@@ -166,4 +192,4 @@ class ControlCommands:
             self._store.write(after := without_ended(controls, now_ms))
             for pause in ended:
                 change = Change(Action.RESUME, pause.key, pause.reason, pause.prefix)
-                self._log(Code.PAUSE_ENDED, change, pause.who, after)
+                self._log(Code.PAUSE_ENDED, change, pause.who, controls, after)
