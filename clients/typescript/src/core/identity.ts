@@ -1,3 +1,5 @@
+import { TicketError } from "./errors.js";
+
 /** What a `client.toml` and its overrides say about the cluster. */
 export interface Description {
   /** In canonical form. */
@@ -8,6 +10,13 @@ export interface Description {
 }
 
 const KNOWN_MAX = 64;
+
+/** The permanent failure of a dial that has reached a node with another cluster ID. */
+export class OtherClusterError extends TicketError {
+  constructor(objection: string) {
+    super("protocol", objection);
+  }
+}
 
 export function isClusterId(value: unknown): value is string {
   return typeof value === "string" && /^[0-9a-f]{12}$/.test(value);

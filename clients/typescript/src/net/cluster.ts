@@ -1,6 +1,7 @@
 import type { Grant } from "../core/decoder.js";
 import { type Domain, isFarAhead, judgeDomain } from "../core/domain.js";
 import { brokerClosed, TicketError } from "../core/errors.js";
+import { OtherClusterError } from "../core/identity.js";
 import { Alarm, freezes, noticeFreeze } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
 import { wallMs } from "../runtime/host.js";
@@ -234,7 +235,7 @@ export class Cluster {
     const needless = link.session !== undefined && this.#isBetter(link.session, connection);
     if (objection || needless) {
       connection.socket.destroy();
-      if (objection) link.fail(new TicketError("protocol", objection));
+      if (objection) link.fail(objection);
       return;
     }
     const session = new Session(connection, this.options.hello, this.#sessionEvents);
@@ -258,16 +259,18 @@ export class Cluster {
     return isLast && this.leads(old) && !old.overdue && leader === old.node && banner.node !== old.node;
   }
 
-  #objection(link: Link, { banner: { domain, clusterId }, token }: Connection): string | undefined {
+  #objection(link: Link, { banner: { domain, clusterId }, token }: Connection): TicketError | undefined {
     const { identity } = this.options.access;
     if (domain && !this.options.allowFutureDomain && isFarAhead(domain, wallMs())) {
-      return `its domain ${domain.text} is dated over 60 days ahead; correct the clocks, or set allowFutureDomain`;
+      const problem = `its domain ${domain.text} is dated over 60 days ahead`;
+      return new TicketError("protocol", `${problem}; correct the clocks, or set allowFutureDomain`);
     }
     // Another handshake may have set the expected ID since this one's banner.
     const foreign = identity.objectionToNode(clusterId, token);
-    if (foreign || identity.isOwn(clusterId)) return foreign;
+    if (foreign) return new OtherClusterError(foreign);
+    if (identity.isOwn(clusterId)) return undefined;
     const strayed = this.#pool.unverified.has(link) && domain?.text !== this.domain;
-    return strayed ? "it belongs to another cluster" : undefined;
+    return strayed ? new TicketError("protocol", "it belongs to another cluster") : undefined;
   }
 
   #failed(link: Link, error: TicketError): void {

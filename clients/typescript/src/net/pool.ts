@@ -2,6 +2,7 @@ import { type Address, isLoopback, parseAddress } from "../core/address.js";
 import { jittered } from "../core/backoff.js";
 import type { TicketError } from "../core/errors.js";
 import { stopping } from "../core/handshake.js";
+import { OtherClusterError } from "../core/identity.js";
 import { refusal } from "../core/refusal.js";
 import { Alarm } from "../runtime/alarms.js";
 import { now } from "../runtime/clock.js";
@@ -79,7 +80,9 @@ export class Pool {
     const known = this.links.filter((link) => leadsTo(link, leader));
     for (const link of known) link.hurry();
     const address = parseAddress(leader);
-    if (address && known.length === 0) this.#addHinted(address, isLoopback(source.address), leader);
+    if (address && known.length === 0 && this.#mayDial(address, isLoopback(source.address))) {
+      this.#addHinted(address, leader);
+    }
   }
 
   /** Takes the list of members from the node behind `source`. */
@@ -91,7 +94,7 @@ export class Pool {
 
   /** Connects to each member that has no link or session, if that is safe, and redials it until `releaseMembers`. */
   dialMembers(leader: string | undefined): void {
-    const members = this.access.identity.members.flatMap((member) => parseAddress(member) ?? []);
+    const members = this.#dialableMembers();
     for (const link of this.#memberLinks) {
       const isMember = members.some(({ text }) => text === link.address.text);
       if (!isMember || this.#isListed(link)) this.#memberLinks.delete(link);
@@ -100,8 +103,8 @@ export class Pool {
       const own = this.links.find((link) => link.address.text === address.text);
       if (own ? this.#isListed(own) : this.links.some(({ session }) => session?.node === address.text))
         continue;
-      const link = own ?? this.#addHinted(address, this.#listedOnLoopback, leader);
-      if (link) this.#memberLinks.add(link);
+      const link = own ?? this.#addHinted(address, leader);
+      this.#memberLinks.add(link);
     }
   }
 
@@ -148,7 +151,12 @@ export class Pool {
   }
 
   refusal(): TicketError | undefined {
-    return refusal(new Map(this.access.addresses.map(({ text }) => [text, this.failures.get(text)])));
+    const counted = (error: TicketError | undefined) =>
+      // Retired addresses may have been reused, and the members are dialled next.
+      error instanceof OtherClusterError && this.#dialableMembers().length > 0 ? undefined : error;
+    return refusal(
+      new Map(this.access.addresses.map(({ text }) => [text, counted(this.failures.get(text))])),
+    );
   }
 
   stop(): void {
@@ -206,13 +214,21 @@ export class Pool {
     }
   }
 
-  /** Adds a link to an address that a node has named, unless an impostor could have named it or could answer there. */
-  #addHinted(address: Address, namedOnLoopback: boolean, leader: string | undefined): Link | undefined {
-    const verified = this.access.tls?.verify === true;
-    if (!verified && !(namedOnLoopback && isLoopback(address))) return undefined;
+  /** An address that a node has named is unsafe if an impostor could have named it, or could answer there. */
+  #mayDial(address: Address, namedOnLoopback: boolean): boolean {
+    return this.access.tls?.verify === true || (namedOnLoopback && isLoopback(address));
+  }
+
+  #dialableMembers(): Address[] {
+    return this.access.identity.members
+      .flatMap((member) => parseAddress(member) ?? [])
+      .filter((address) => this.#mayDial(address, this.#listedOnLoopback));
+  }
+
+  #addHinted(address: Address, leader: string | undefined): Link {
     const spare = this.links.filter((each) => !this.#isWanted(each, leader));
     const link = this.#add(address, new Resolver(address.host));
-    if (!verified) this.unverified.add(link);
+    if (!this.access.tls?.verify) this.unverified.add(link);
     for (const old of spare.slice(0, 1 - UNLISTED_MAX)) this.#remove(old);
     return link;
   }
