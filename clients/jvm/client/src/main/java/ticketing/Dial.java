@@ -50,6 +50,15 @@ final class Dial {
     }
   }
 
+  /** The node belongs to another cluster. */
+  static final class OtherCluster extends IOException {
+    private static final long serialVersionUID = 1;
+
+    OtherCluster(String message) {
+      super(message);
+    }
+  }
+
   private final String address;
   private final Access.Target target;
   private final ClusterIdentity identity;

@@ -69,7 +69,8 @@ final class Pool {
 
     /** Returns the permanent failure of a dial that has reached another cluster. */
     TicketException foreign(String objection) {
-      return new TicketException(Kind.PROTOCOL, "cannot use " + address + ": " + objection);
+      String message = "cannot use " + address + ": " + objection;
+      return new TicketException(Kind.PROTOCOL, message, new Dial.OtherCluster(objection));
     }
   }
 
@@ -187,12 +188,16 @@ final class Pool {
   }
 
   /**
-   * Adds a slot for an address that the node at {@code source} has named, unless it has one, or an
-   * impostor could have named it or could answer there.
+   * Returns whether the broker may dial an address that the node at {@code source} has named. It
+   * must not if an impostor could have named it, or could answer there.
    */
+  private boolean mayDial(String address, String source) {
+    return verified || Wire.isLoopback(source) && Wire.isLoopback(address);
+  }
+
   private void addLearned(String address, String source) {
     if (slots.stream().noneMatch(slot -> slot.address.equalsIgnoreCase(address))
-        && (verified || Wire.isLoopback(source) && Wire.isLoopback(address))) {
+        && mayDial(address, source)) {
       List<Slot> spare = slots.stream().filter(this::isSpare).toList();
       spare.subList(0, Math.max(0, spare.size() + 1 - LEARNED_MAX)).forEach(this::remove);
       slots.add(new Slot(address, true));
@@ -402,6 +407,10 @@ final class Pool {
     if (failures.size() < addresses.size()) {
       // Nodes with expired certificates still vote, so an address that has not failed may lead.
       failures.values().removeIf(Pool::hasExpired);
+    }
+    if (identity.members().stream().anyMatch(member -> mayDial(member, membersSource))) {
+      // Retired addresses may have been reused, and the members are dialled next.
+      failures.values().removeIf(failure -> failure.getCause() instanceof Dial.OtherCluster);
     }
     List<TicketException> permanent =
         failures.values().stream().filter(each -> each.kind() != Kind.NOT_CONNECTED).toList();
