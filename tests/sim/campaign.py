@@ -30,6 +30,7 @@ SUMMED = (
     "changes",
     "snapshots",
     "resumes",
+    "controls",
 )
 
 
@@ -81,7 +82,8 @@ class Campaign:
             f"{self.count} seeds, {self.violated} violated; {total['events']} events;"
             f" {total['virtual_ns'] / S:.0f} virtual s in {total['cpu_s']:.0f} s of CPU time;"
             f" {total['grants']} grants, {total['elections']} elections, {total['conflicts']} log conflicts,"
-            f" {total['changes']} membership changes, {total['snapshots']} snapshots, {total['resumes']} resumes"
+            f" {total['changes']} membership changes, {total['snapshots']} snapshots, {total['resumes']} resumes,"
+            f" {total['controls']} changes of controls"
         )
 
 

@@ -57,6 +57,7 @@ class End:
         "io",
         "machine",
         "other",
+        "pinned",
         "queue",
         "queued_bytes",
         "reads",
@@ -75,6 +76,8 @@ class End:
         self.queue: deque[tuple[int, bytes | None]] = deque()
         """The earliest delivery time and data of each piece. None is EOF."""
         self.queued_bytes = 0
+        self.pinned: bytes | None = None
+        """The latest frame that no other frame may pass."""
         self.due_ns = 0
         self.scheduled = False
         self.ended = False
@@ -251,10 +254,15 @@ class Network:
         if world.chance(self.frame_double):
             self.send(end, frame)
         queue = end.queue
-        if len(queue) > 1 and queue[-2][1] is not None and world.chance(self.frame_reorder):
+        if len(queue) > 1 and queue[-2][1] not in (None, end.pinned) and world.chance(self.frame_reorder):
             (due, last), (before, former) = queue.pop(), queue.pop()
             queue.append((before, last))
             queue.append((due, former))
+
+    def send_pinned(self, end: End, frame: bytes) -> None:
+        """Send a frame that arrives before every later one, as on a real link."""
+        end.pinned = frame
+        self.send(end, frame)
 
     def buffered(self, end: End) -> int:
         """Bytes that the sender's kernel has not taken."""

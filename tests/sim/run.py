@@ -7,12 +7,14 @@ import traceback
 from typing import NamedTuple
 
 from tests.sim import fitness, majority, verdict
+from tests.sim.controls import scenario as controls
 from tests.sim.scenario import Scenario
 from tests.sim.world import rule_of
 
 VARIANT = 1_000_000
 """Seeds that differ by a multiple of this share their nodes, clients and fault rates, but not their events."""
 SCENARIOS = (
+    (controls.FIRST_SEED, controls.draw_scenario),
     (fitness.FIRST_SEED, fitness.FitnessScenario),
     (verdict.FIRST_SEED, verdict.VerdictScenario),
     (majority.FIRST_SEED, majority.MajorityScenario),
@@ -38,6 +40,8 @@ class Result(NamedTuple):
     changes: int
     snapshots: int
     resumes: int
+    controls: int
+    """Confirmed changes of pools and pauses."""
     digest: str = ""
     """The hash of the trace, if requested."""
 
@@ -103,5 +107,6 @@ def run_seed(seed: int, *, log: bool = False, digest: bool = False, messages: bo
         invariants.changes,
         invariants.snapshots,
         scenario.resumes.count,
+        invariants.controls.confirmed if invariants.controls else 0,
         summed.hexdigest() if digest else "",
     )

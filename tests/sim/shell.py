@@ -12,18 +12,21 @@ from tests.server.node.stored_bound import belongs_to, cover_of
 from tests.sim.network import PIECE_NS, End, Network
 from tests.sim.world import MS, Clock, S, Violation, World
 from ticketing.server.node.clock import messages as clock_messages
+from ticketing.server.node.peers import links
 from ticketing.server.node.peers.framing import FrameDecoder, PeerKind
 from ticketing.server.node.peers.handshake import Refusal
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.shell import Link
 from ticketing.server.node.snapshots import stream as snapshots
 from ticketing.server.node.snapshots.manager import SNAPSHOT
-from ticketing.server.node.state_files import LEASES, RECORD, SAVED, LeaseBound
+from ticketing.server.node.state_files import CONTROLS, LEASES, RECORD, SAVED, ControlsDocument, LeaseBound
 from ticketing.server.raft.election import Role
 lazy from tests.sim.process import Process
 lazy from ticketing.server.node.shell import Shell
 
 SLOW_NS = 5 * S
+DISK_NS = (100_000, 20 * MS)
+"""The time of one write on a healthy disk."""
 SPACE_AGAIN_NS = 2 * S
 """A node with a full disk checks this often whether it has been freed."""
 LOCK_RESPONSES = (b"A", b"G", b"T", b"R", b"N", b"X")
@@ -61,6 +64,14 @@ class Disk:
         self.boots = 0
         self.full = False
         """No new file fits. `leases.json` is written in place, so it still takes writes, and so do removals."""
+        self.newest_controls = (0, 0, 0)
+        """The highest version of the controls that it has stored, even if it has lost the file since."""
+
+    def controls(self) -> ControlsDocument | None:
+        """Return the content of `controls.json`."""
+        if CONTROLS not in self.files:
+            return None
+        return msgspec.json.decode(self.files[CONTROLS], type=ControlsDocument)
 
     def lease_bound(self, now_ns: int) -> LeaseBound | None:
         """Model `ticketing.server.shell.state_dir.LeaseFile.read`."""
@@ -110,7 +121,7 @@ class Disk:
 class SimLink(Link):
     """A peer link with its end of the connection."""
 
-    __slots__ = ("end", "takes_ns", "trace_decoder")
+    __slots__ = ("end", "full_until_ns", "takes_ns", "trace_decoder")
 
     end: End
 
@@ -118,6 +129,8 @@ class SimLink(Link):
         super().__init__(address, inbound=inbound, purpose=purpose)
         self.trace_decoder = FrameDecoder()
         """Reassembles frames for the trace."""
+        self.full_until_ns = 0
+        """Until this time its send buffer counts as full."""
         self.takes_ns = 0
         """The transfer time of this link's snapshot."""
 
@@ -152,7 +165,7 @@ class SimShell:
         """Called when a file is about to be written."""
         self.on_outrun: Callable[[], None] = lambda: None
         """Called when this leader's retained log no longer reaches a member that receives a snapshot."""
-        self.disk_ns = (100_000, 20 * MS)
+        self.disk_ns = DISK_NS
         self.write_buffer_bytes = 256 * 1024
         self.slow_ns = SLOW_NS
         self.snapshot_ns = 0
@@ -256,6 +269,8 @@ class SimShell:
             self.network.send_slowly(link.end, frame, self._share_ns(link, frame))
         elif frame[KIND_AT] in WHOLE_STREAM:
             self.network.send(link.end, frame)
+        elif frame[KIND_AT] == PeerKind.CONTROLS:
+            self.network.send_pinned(link.end, frame)  # The node relies on TCP's order here.
         else:
             self.network.send_frame(link.end, frame)
             if frame[KIND_AT] == PeerKind.CLOCK:
@@ -289,6 +304,8 @@ class SimShell:
 
     def buffered(self, link: Link) -> int:
         assert isinstance(link, SimLink)
+        if self.world.now < link.full_until_ns:
+            return links.BUFFERED_MAX + 1
         if link.takes_ns:
             full = self.snapshot_fills and link.end.due_ns > self.world.now + PIECE_NS
             return snapshots.BUFFERED_MAX + 1 if full else 0
@@ -305,7 +322,13 @@ class SimShell:
     def store(self, name: str, content: bytes, done: Callable[[], None]) -> None:
         self.acts += 1
         self.on_store(name)
-        self._on_disk(lambda files: files.update({name: content}), done, needs_space=True)
+
+        def write(files: dict[str, bytes]) -> None:
+            files[name] = content
+            if name == CONTROLS and (found := self.disk.controls()):
+                self.disk.newest_controls = max(self.disk.newest_controls, found.version)
+
+        self._on_disk(write, done, needs_space=True)
 
     def store_lease_bound(self, bound: LeaseBound, done: Callable[[], None], *, final: bool = False) -> None:
         boots, now_ns = self.disk.boots, self.elapsed_ns()
@@ -349,6 +372,10 @@ class SimShell:
         """Let no write finish for a while."""
         self.world.say(self.process.name, "disk fails", f"{for_ns // MS} ms")
         self._failed_until_ns = self.world.now + for_ns
+
+    def repair_disk(self) -> None:
+        """End a failure and a slowness. A write that is under way still takes its time."""
+        self._failed_until_ns, self.disk_ns = 0, DISK_NS
 
     def crash(self) -> None:
         """The write in progress may or may not have reached the disk, and no later one has."""

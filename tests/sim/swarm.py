@@ -148,6 +148,8 @@ class Swarm:
         """Calls on a semaphore can ask for several permits."""
         self.upgrades = bool(self.lock_clients) and world.seed % 11 in UPGRADING
         """The cluster version that allows weights arrives during the faults."""
+        self.pools = False
+        """Some calls on a semaphore rely on a pool's limit. Only the family with controls sets this."""
         resumes = world.seed % 7 in RESUMING
         self.resume_ns = choice((900, 900, 900, 2)) * S if resumes else 0
         """How long a saved state can be resumed."""

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.sim.campaign import Campaign
-from tests.sim.fixed_seeds import CAMPAIGN, FITNESS, MAJORITY, QUICK, VERDICT
+from tests.sim.fixed_seeds import CAMPAIGN, CONTROLS, FITNESS, MAJORITY, QUICK, VERDICT
 from tests.support.sampling import sample
 
 
@@ -61,6 +61,16 @@ def test_the_verdict_and_the_handovers_are_right_under_lasting_faults(seeds: ran
     campaign.run(seeds[0], seeds[-1], jobs=2)
     assert not violations, "replay with: python -m tests.sim --seed N"
     assert campaign.totals["elections"] > campaign.count == len(seeds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", sample([CONTROLS[:14], CONTROLS[14:]], [CONTROLS[:14]]), ids=str)
+def test_pools_and_pauses_hold_under_faults(seeds: range) -> None:
+    violations: list[str] = []
+    campaign = Campaign(say=violations.append)
+    campaign.run(seeds[0], seeds[-1], jobs=2)
+    assert not violations, "replay with: python -m tests.sim --seed N"
+    assert campaign.totals["controls"] > 10 * campaign.count == 10 * len(seeds)
 
 
 @pytest.mark.slow

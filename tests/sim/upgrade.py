@@ -3,11 +3,11 @@
 from msgspec.structs import replace
 
 from tests.sim.world import MS, Violation
-from ticketing.protocol.releases import FINISHED
+from ticketing.protocol.releases import FINISHED, UNFINISHED
 lazy from tests.sim.history.calls import Call
 lazy from tests.sim.scenario import Machine, Scenario
 
-UNFINISHED = 1
+CLUSTER_ID = "5eed" * 3
 
 
 class Upgrade:
@@ -18,10 +18,15 @@ class Upgrade:
         self._world = scenario.world
         self._unfinished: list[Machine] = []
         self._finished_ns = -1
+        self.unfinished_version = UNFINISHED
 
     def version_of(self, machine: Machine) -> int:
         """Return the cluster version in a machine's `node.toml`."""
-        return UNFINISHED if machine in self._unfinished else FINISHED
+        return self.unfinished_version if machine in self._unfinished else FINISHED
+
+    def cluster_id_of(self, machine: Machine) -> str:
+        """Return the cluster ID in a machine's `node.toml`, or ""."""
+        return CLUSTER_ID if self._scenario.has_cluster_id and machine not in self._unfinished else ""
 
     def begin(self) -> None:
         """Call this before any process starts."""
@@ -44,14 +49,15 @@ class Upgrade:
         self._finished_ns = self._world.now
         self._world.say(machine.name, "finish-upgrade")
         if (process := machine.process) is not None and process.alive:
-            process.call(lambda: self._reload(process.node))
+            process.call(lambda: self._reload(process.node, self.cluster_id_of(machine)))
 
-    def _reload(self, node) -> None:
-        node.reload(replace(node.settings, cluster_version=FINISHED))
+    def _reload(self, node, cluster_id: str) -> None:
+        node.reload(replace(node.settings, cluster_version=FINISHED, cluster_id=cluster_id))
         self._finished_ns = self._world.now
 
     def check(self, calls: list[Call]) -> None:
-        """Only a weighted call gets `U`, and only if it began before the last node had read its new version."""
+        """Only a call with a weight or without a limit gets `U`, and only before the last node has its new version."""
         for call in calls:
-            if call.outcome == "U" and (call.weight == 1 or call.began_ns > self._finished_ns):
+            is_new = call.weight > 1 or call.needs_pool
+            if call.outcome == "U" and (not is_new or call.began_ns > self._finished_ns):
                 raise Violation("a finished upgrade allows weights", f"{call}")

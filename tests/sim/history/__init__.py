@@ -108,7 +108,7 @@ def no_early_timeout(history: Observations) -> None:
 
 
 def refusals_have_a_reason(history: Observations) -> None:
-    """`B` needs a cause: a limit, a closed gate for a try-acquire, or a non-leader for a legacy acquire."""
+    """`B` needs a cause: a limit, a closed gate or a pause for a try-acquire, or a non-leader for a legacy acquire."""
     if not history.bounds_are_wide:
         return
     serving = history.serving
@@ -127,6 +127,7 @@ def refusals_have_a_reason(history: Observations) -> None:
             reason = (request.op == "A" and not led) or not serving.gate_was_open(
                 node, request.sent_ns, request.answered_ns
             )
+            reason = reason or history.may_be_paused(request.key, request.sent_ns, request.answered_ns)
         if not reason:
             raise Violation("B without a bound", f"{request!r}")
 

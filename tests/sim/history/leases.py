@@ -160,5 +160,7 @@ def leases_expire(history: Observations) -> None:
         rivals = ranked.get(request.key)
         if rivals is not None:
             from_ns = max(from_ns, rivals.until(to_ns, request))
-        if serving.could_grant(node, from_ns, to_ns):
+        if serving.could_grant(node, from_ns, to_ns) and not history.may_be_paused(
+            request.key, from_ns, to_ns
+        ):
             raise Violation("no timeout behind an expired lease", f"{request!r}")

@@ -1,10 +1,12 @@
 """The recorded history: requests, holds, and the facts that the harness adds."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from tests.sim.history.calls import Call
 from tests.sim.history.serving import Serving
 from tests.sim.world import S
+lazy from ticketing.server.locks.controls import Controls
 
 SURE = 998
 """Thousandths of a duration that have certainly passed once a node's clock shows all of it."""
@@ -97,6 +99,15 @@ class Hold:
         )
 
 
+@dataclass
+class ControlPeriod:
+    """A time in which some leader had these controls in force."""
+
+    controls: Controls
+    from_ns: int
+    to_ns: int
+
+
 class Observations:
     """Everything that the clients of one run observed."""
 
@@ -129,6 +140,10 @@ class Observations:
         """A new domain skipped the wait for old leases, so mutual exclusion holds only within each domain."""
         self.revoked: dict[int, int] = {}
         """When an operator began to revoke each fencing token."""
+        self.controls: list[ControlPeriod] = []
+        """Empty in a run without controls."""
+        self.pooled: set[int] = set()
+        """The owners that were granted permits of a pool."""
         self.on_cancel_answered: Callable[[int, bytes], None] = lambda _owner, _key: None
         """Called when a client reads the answer to a `C`."""
 
@@ -152,6 +167,22 @@ class Observations:
     def formed_since(self, token: int, since_ns: int) -> bool:
         """Return whether this fencing token's domain was formed after that time."""
         return any(first_token <= token and since_ns < formed_ns for first_token, formed_ns in self.domains)
+
+    def _controls_between(self, from_ns: int, to_ns: int) -> list[Controls]:
+        return [each.controls for each in self.controls if each.from_ns <= to_ns and from_ns <= each.to_ns]
+
+    def may_be_paused(self, key: bytes, from_ns: int, to_ns: int) -> bool:
+        """Return whether some leader had an operator's pause of this key at some time in an interval."""
+        name = key.decode(errors="replace")
+        return any(
+            name in controls.keys or name.startswith(tuple(controls.prefixes))
+            for controls in self._controls_between(from_ns, to_ns)
+        )
+
+    def pool_limits(self, name: bytes, from_ns: int, to_ns: int) -> set[int | None]:
+        """Return the limits that leaders had for a pool in an interval. None stands for a leader without the pool."""
+        pools = (controls.pools.get(name.decode()) for controls in self._controls_between(from_ns, to_ns))
+        return {pool and pool.limit for pool in pools}
 
     def may_have_held(self, request: Request, from_ns: int, to_ns: int) -> bool:
         """Return whether the key was unheld long enough for this request's whole lease to pass unseen.

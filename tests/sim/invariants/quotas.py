@@ -11,7 +11,7 @@ def check_held(process, held) -> None:
     """Check one replica after an entry or a snapshot."""
     records = [held.get(key) for key in (*KEYS, b"pool")]
     records += [permit for semaphore in held.semaphores.values() for permit in semaphore.permits.values()]
-    count = sum(record.token_name == RIGHTS.name for record in records if record)
+    count = sum(record.weight for record in records if record and record.token_name == RIGHTS.name)
     _compare(process, "held", count, held.by_token_name, RIGHTS.max_held)
 
 

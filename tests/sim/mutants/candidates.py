@@ -1,12 +1,12 @@
 """Chooses the seeds that are most likely to catch a mutant."""
 
 from tests.sim import majority, verdict
-from tests.sim.fixed_seeds import FITNESS
-from tests.sim.mutants.catalog import fitness
+from tests.sim.fixed_seeds import CONTROLS, FITNESS
+from tests.sim.mutants.catalog import controls, fitness
 from tests.sim.mutants.catalog.majority import HAZARD_OF
 from tests.sim.mutants.catalog.verdict import MIX_OF
 from tests.sim.mutants.mutant import RAFT_SEARCH, SIMULATOR, Mutant
-from tests.sim.mutants.profiles import PROFILES, fitting_seed
+from tests.sim.mutants.profiles import PROFILES, fitting_seed, standalone_seed
 from tests.sim.mutants.seeds import Recorded
 
 BATCH = 8
@@ -30,6 +30,8 @@ def _candidate(mutant: Mutant, entry: Recorded, number: int) -> int:
         return majority.seed_with(HAZARD_OF[mutant], number)
     if mutant in fitness.MUTANTS:
         return FITNESS.start + number
+    if mutant in controls.MUTANTS:
+        return CONTROLS.start + (standalone_seed(number) if mutant.name in controls.STANDALONE else number)
     if mutant in MIX_OF:
         return verdict.seed_with(MIX_OF[mutant], number)
     return fitting_seed(PROFILES[mutant.name], number) if mutant.name in PROFILES else entry.candidate(number)

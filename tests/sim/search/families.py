@@ -6,6 +6,7 @@ from typing import NamedTuple
 from tests.server.raft.search import run as raft
 from tests.server.raft.search.observed import Reached
 from tests.sim import fitness, majority, run, verdict
+from tests.sim.controls import scenario as controls
 from tests.sim.library import run as library
 from tests.sim.world import S
 
@@ -43,6 +44,8 @@ def _simulate(seed: int) -> Outcome:
         "snapshots": result.snapshots,
         "resumes": result.resumes,
     }
+    if result.controls:
+        exercised["changes of controls"] = result.controls
     return Outcome(result.failure, exercised)
 
 
@@ -57,10 +60,11 @@ def _search_raft(seed: int) -> Outcome:
 
 
 FAMILIES = (
-    Family("general", 25, RESERVED, _simulate, "tests.sim"),
+    Family("general", 18, RESERVED, _simulate, "tests.sim"),
     Family("majority", 7, majority.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
     Family("verdict", 7, verdict.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
     Family("fitness", 4, fitness.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
+    Family("controls", 7, controls.FIRST_SEED + RESERVED, _simulate, "tests.sim"),
     Family("library", 50, RESERVED, _simulate_library, "tests.sim.library"),
     Family("raft", 7, RESERVED, _search_raft, "tests.server.raft.search"),
 )

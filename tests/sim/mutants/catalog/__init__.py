@@ -2,6 +2,7 @@
 
 from tests.sim.mutants.catalog import (
     clocks,
+    controls,
     departures,
     fitness,
     library,
@@ -23,6 +24,7 @@ MUTANTS = (
     *majority.MUTANTS,
     *verdict.MUTANTS,
     *fitness.MUTANTS,
+    *controls.MUTANTS,
     *library.MUTANTS,
 )
 BY_NAME = {mutant.name: mutant for mutant in MUTANTS}
