@@ -435,6 +435,20 @@ MUTANTS = (
         "self._send_clock_sample()  # also",
         "# also",
     ),
+    Mutant(
+        "explanations-requested-from-an-old-node",
+        "a_session_asks_for_explanations_only_if_the_banner_offers_them",
+        "client/net/session.py",
+        "if banner.controls:",
+        "if True:",
+    ),
+    Mutant(
+        "paused-job-keeps-its-marker",
+        "a_pause_between_the_marker_and_the_key_frees_the_marker",
+        "client/calls/once_call.py",
+        "await self._free_marker(dispatcher, kept)",
+        "pass",
+    ),
 )
 
 

@@ -225,10 +225,10 @@ async def test_libraries_share_a_pool_while_an_operator_changes_it(
         await expect_slots({0, 1, 2})
         await control(cluster, "set", "gpu", limit=5)
         await expect_slots({0, 1, 2, 3, 4})
-        await control(cluster, "disable", "gpu", slot=1)
+        await control(cluster, "disable", "gpu", slot=1, reason="repair")
         async with killed_leader(cluster):
             await expect_slots({0, 2, 3, 4})
-        await control(cluster, "pause", "gpu")
+        await control(cluster, "pause", "gpu", reason="repair")
         paused_at = await newest_token()
         await control(cluster, "set", "gpu", limit=3)
         await until(

@@ -12,6 +12,8 @@ import pytest
 from tests.gateway.support import queued
 from tests.support.waiting import eventually
 from ticketing import Lock, TicketBroker
+from ticketing.operate.api_client.controls import change_controls
+from ticketing.protocol.reports.controls import Action, Change
 
 pytestmark = pytest.mark.process
 
@@ -75,6 +77,30 @@ async def test_weights(api, key):
     await api.ok("extend", **three)
     await api.ok("release", **one)
     assert (await api.ok("acquire", key=key, limit=5, weight=2, wait=0))["slots"] == [0, 4]
+
+
+async def test_pool(api, cluster, key):
+    assert await api.code("acquire", key=key, pool=True) == "conflict"
+    change_controls(cluster.access(), Change(Action.SET, key, limit=3))
+    assert (await api.ok("acquire", key=key, pool=True, weight=2))["slots"] == [0, 1]
+    assert await api.code("acquire", key=key, pool=True, weight=4) == "busy"
+    assert await api.code("acquire", key=key) == "conflict"
+    state = await api.ok("inspect", key=key)
+    assert (state["pool_limit"], state["holders"][0]["limit"], state["pause"]) == (3, 3, None)
+
+
+async def test_pause(api, cluster, key):
+    assert "pause" not in (await api.post("acquire", key=key, pool=True)).body
+    change_controls(cluster.access(), Change(Action.PAUSE, key, "incident 4711", for_s=3600))
+    state = await api.ok("inspect", key=key)
+    pause = state["pause"]
+    assert (pause["key"], pause["reason"], bool(pause["who"])) == (key, "incident 4711", True)
+    assert pause["until_ms"] / 1000 - time.time() == pytest.approx(3600, abs=120)
+    assert (await api.ok("watch", **state | {"wait": 0}))["pause"] == pause
+    for wait, code in (0, "busy"), (0.1, "timeout"):
+        refused = await api.post("acquire", key=key, wait=wait)
+        assert (refused.code, refused.body["pause"]) == (code, pause)
+        assert "incident 4711" in refused.body["detail"]
 
 
 async def test_only_a_grant_with_more_than_1000_slots_may_be_too_large_to_post(api, key):

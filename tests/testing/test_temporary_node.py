@@ -85,7 +85,7 @@ def test_the_guide_runs_in_another_project_despite_inherited_settings(tmp_path, 
     tests = examples("clients/python/README.md", "Test your code")
     (tmp_path / "test_app.py").write_text("\n".join([*tests, FROM_CONFIG]))
     (tmp_path / "uvloop.py").write_text("raise SystemExit('the node imported from the project')")
-    assert "4 passed" in run_pytest(
+    assert "5 passed" in run_pytest(
         tmp_path, "pytest_ticketing", TICKETING_ADDRS=node.address, TICKETING_TOKEN=node.token
     )
 
