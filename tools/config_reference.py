@@ -46,6 +46,18 @@ Files with secrets should have mode 0600, or 0640 if root owns them. Edits keep 
 `token-changes.json` starts with the owner and the group access of `admin.toml`. A user who may not read or write it can
 still run every command, but is not told of unfinished removals.
 
+## Files of secrets
+
+`token_file`, `--token-file`, `token add --from` and the `_file` keys under `[secrets]` name a file of secrets. The
+chart reads each key of `credentials.existingSecret` as one too. A node's file has one secret per line, and the others
+have a single secret.
+
+Blank lines do not count, and neither do lines that begin with `#`, also after white space. So a secret cannot begin
+with `#`. A comment needs a line of its own, because a `#` after other text is part of the secret.
+
+A file without a secret is an error, and never turns authentication off. A running node then keeps the secrets that it
+has, and `ticketing status` reports the failed reload. So add a new token before you comment out the last one.
+
 ## Lookup
 
 [Choose a cluster](../operations/set-up.md#choose-a-cluster) says how a command finds the files.

@@ -150,7 +150,8 @@ def test_credentials_of_the_user_never_skip_the_wait(namespace, tmp_path, monkey
     namespace.status = WAITING
     monkeypatch.setattr(chart_directory, "CREDENTIALS_MOUNT", tmp_path)
     for key in ("client-token", "admin-token"):
-        (tmp_path / key).write_text(f"the-users-{key}\n")
+        (tmp_path / key).write_text(f"# The {key} of production\nthe-users-{key}\n")
+    (tmp_path / "peer-secret").write_text("#the-users-peer-secret")
     with pytest.raises(ConfigError, match="needs the key peer-secret"):
         namespace.start_pod(own_credentials=True)
     (tmp_path / "peer-secret").write_text("the-users-peer-secret")

@@ -27,7 +27,7 @@ def test_the_next_steps_use_the_login_of_admin_toml(tmp_path, run_cli):
     directory = init(tmp_path, ("a.example",))
     node = '[[nodes]]\nname = "node-1"\nadmin = "a.example"\nssh = "me@alias"'
     (directory / "admin.toml").write_text(
-        f'token = "t"\n{node}\n[push]\nsudo = true\nssh_options = ["-p", "2"]\n'
+        f'token = "t"\ntls = "off"\n{node}\n[push]\nsudo = true\nssh_options = ["-p", "2"]\n'
     )
     install, _, start = json.loads(run_cli("deploy", "systemd", "--dir", str(directory), "--json")[1])["next"]
     assert start == "ssh -p 2 me@alias sudo systemctl enable --now ticketing@node-1"

@@ -145,7 +145,7 @@ def test_a_node_that_is_down_gets_the_command_for_its_host():
 def test_the_login_follows_admin_toml(tmp_path, ssh, push, login):
     file = tmp_path / "admin.toml"
     file.write_text(
-        f'token = "t"\n[[nodes]]\nname = "a"\nadmin = "a.example"\nssh = "{ssh}"\n[push]\n{push}\n'
+        f'token = "t"\ntls = "off"\n[[nodes]]\nname = "a"\nadmin = "a.example"\nssh = "{ssh}"\n[push]\n{push}\n'
     )
     assert shlex.split(AdminAccess.of(read_admin_file(file)).logins.get("a", "")) == login
 

@@ -12,7 +12,7 @@ from ticketing.common.inputs.client_file import (
 from ticketing.common.inputs.problems import ConfigError
 
 CLIENT = 'addrs = ["10.0.0.1:5225"]\ntoken = "from-the-file"\n'
-ADMIN = 'token = "an-admin"\n[[nodes]]\nname = "node-1"\nadmin = "10.0.0.1:7225"\n'
+ADMIN = 'token = "an-admin"\ntls = "off"\n[[nodes]]\nname = "node-1"\nadmin = "10.0.0.1:7225"\n'
 
 
 def put(path: Path, text: str, mode: int = 0o600) -> Path:
@@ -203,3 +203,23 @@ def test_admin_file_defaults_the_port_and_trims_the_token(tmp_path):
 def test_empty_node_name_causes_a_warning(tmp_path):
     admin = read_admin_file(put(tmp_path / "admin.toml", ADMIN.replace("node-1", "")))
     assert [warning.key for warning in admin.warnings] == ["nodes[1].name"]
+
+
+def admin_without_tls(folder: Path, host: str, first_lines: str = 'token = "an-admin"') -> Path:
+    nodes = (f'[[nodes]]\nname = "{n}"\nadmin = "{each}"\n' for n, each in enumerate(("127.0.0.1", host)))
+    return put(folder / "admin.toml", f"{first_lines}\n{''.join(nodes)}")
+
+
+@pytest.mark.parametrize("host", ["10.0.0.1", "a.example:7000", "[fd00::1]", "localhost.example"])
+def test_an_admin_token_goes_to_another_host_unencrypted_only_by_choice(tmp_path: Path, host: str) -> None:
+    put(tmp_path / "token", "an-admin")
+    for token in ('token = "an-admin"', 'token_file = "token"'):
+        with pytest.raises(ConfigError, match="tls: is missing, so the admin token would travel"):
+            read_admin_file(admin_without_tls(tmp_path, host, token))
+        assert read_admin_file(admin_without_tls(tmp_path, host, f'{token}\ntls = "off"')).tls == "off"
+    assert read_admin_file(admin_without_tls(tmp_path, host, "")).tls == "off"
+
+
+@pytest.mark.parametrize("host", ["127.0.0.2", "localhost:7000", "[::1]"])
+def test_an_admin_file_for_loopback_needs_no_tls_line(tmp_path: Path, host: str) -> None:
+    assert read_admin_file(admin_without_tls(tmp_path, host)).tls == "off"

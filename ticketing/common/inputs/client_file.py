@@ -9,9 +9,16 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ticketing.common.advice import Prose, cmd
-from ticketing.common.inputs.addresses import ADMIN_OFFSET, CLIENT_PORT, parse_destination, split_list
+from ticketing.common.inputs.addresses import (
+    ADMIN_OFFSET,
+    CLIENT_PORT,
+    is_loopback,
+    parse_address,
+    parse_destination,
+    split_list,
+)
 from ticketing.common.inputs.client_models import AdminFile, AdminNodeEntry, ClientFile, PushTable
-from ticketing.common.inputs.files import read_secret_file
+from ticketing.common.inputs.files import NO_SECRET, only_secret, read_secret_file
 from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE, CLUSTER_FOLDER
 from ticketing.common.inputs.problems import ConfigError, Problem
 from ticketing.common.inputs.reader import TomlFile, read_toml
@@ -239,12 +246,28 @@ def read_admin_file(path: Path) -> AdminSettings:
         for n, table in enumerate(model.nodes, start=1)
     ]
     token = _file_token(file, model.token, model.token_file)
-    tls = _file_tls(file, model.tls)
+    tls = _file_tls(file, "off" if model.tls is None else model.tls)
     cluster_id = checked_cluster_id(file, "cluster_id", model.cluster_id)
     file.raise_if_invalid()
+    if model.tls is None and token:
+        _require_loopback(file, [address for _, address in nodes])
     return AdminSettings(
         tuple(nodes), parse_token(token), tls, path, tuple(file.warnings), model.nodes, model.push, cluster_id
     )
+
+
+def _require_loopback(file: TomlFile, addresses: Sequence[str]) -> None:
+    """Refuse plain HTTP to another host unless the file chose it, because each request carries the admin token.
+
+    `client.toml` needs no such rule. A client waits for the node's greeting, and sends only a proof of its token.
+    """
+    if remote := next((each for each in addresses if not is_loopback(parse_address(each).host)), None):
+        file.problem(
+            "tls",
+            f"is missing, so the admin token would travel to {remote} unencrypted; at the top of the file, add"
+            ' tls = "ca/ca.pem" with the path of the cluster\'s CA file, or tls = "off" if the nodes have no TLS',
+        )
+        raise file.error()
 
 
 def checked_cluster_id(file: TomlFile, key: str, value: str | None) -> str:
@@ -336,11 +359,9 @@ def _token(
 ) -> tuple[str, str | None]:
     if flags.token_file is not None:
         path = here / flags.token_file
-        token, error = read_secret_file(path)
-        if error:
-            problems.append(Problem(path, "--token-file", error))
-        elif not token:
-            problems.append(Problem(path, "--token-file", "is empty"))
+        text, error = read_secret_file(path)
+        if not (token := only_secret(text)):
+            problems.append(Problem(path, "--token-file", error or NO_SECRET))
         return "--token-file", token
     return "TICKETING_TOKEN", environment.get("TICKETING_TOKEN") or None
 
@@ -372,7 +393,7 @@ def _file_token(file: TomlFile, token: str, token_file: str) -> str:
         file.problem("token_file", "cannot be combined with token; remove one of them")
     if token:
         file.check_mode(file.path)
-    return (file.secret("token_file", token_file) or "") if token_file else token
+    return only_secret(file.secret("token_file", token_file) or "") if token_file else token
 
 
 def _file_tls(file: TomlFile, tls: str) -> str:

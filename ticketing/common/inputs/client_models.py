@@ -11,7 +11,7 @@ class ClientFile(NamedTuple):
     token: str = ""
     """Client token."""
     token_file: str = ""
-    """File that holds the client token, instead of `token`."""
+    """File that holds the client token, instead of `token`. It may have [comments](#files-of-secrets)."""
     tls: str = "off"
     """`off`, `system-roots`, `insecure-skip-verify` or a CA file."""
     cluster_id: str | None = None
@@ -50,9 +50,9 @@ class AdminFile(NamedTuple):
     token: str = ""
     """Admin token."""
     token_file: str = ""
-    """File that holds the admin token, instead of `token`."""
-    tls: str = "off"
-    """As in `client.toml`."""
+    """File that holds the admin token, instead of `token`. It may have [comments](#files-of-secrets)."""
+    tls: str | None = None
+    """As in `client.toml`. A file with a token may omit it, which means `off`, only if every node is on loopback."""
     cluster_id: str | None = None
     """The cluster's ID. With it, a command uses no node of another cluster."""
     push: PushTable = PushTable()

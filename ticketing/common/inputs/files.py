@@ -6,9 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from ticketing.common.inputs.problems import ConfigError, Problem, config_error
+from ticketing.common.inputs.values import trim
 
 FILE_BYTES_MAX = 1 << 20
 """Size limit of a configuration, token, certificate or key file."""
+NO_SECRET = (
+    "holds no secret, because blank lines and lines that begin with # do not count;"  # noqa: S105
+    " write the secret on a line of its own, and replace a secret that begins with #"
+)
 _LONG_DOTTED_KEY = r"""(?m)(?:^|[{,])[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){100}"""
 """tomllib needs quadratic memory for one of these."""
 
@@ -49,6 +54,26 @@ def read_secret_file(path: Path) -> tuple[str, str]:
         return read_text(path).rstrip("\n"), ""
     except ConfigError as error:
         return "", error.problems[0].message
+
+
+def is_comment(line: str) -> bool:
+    """Return whether a line in a file of secrets is a comment. A `#` after other text is part of the secret."""
+    return trim(line).startswith("#")
+
+
+def is_secret_line(line: str) -> bool:
+    """Return whether a line in a file of secrets is neither blank nor a comment."""
+    return bool(trim(line)) and not is_comment(line)
+
+
+def secret_lines(text: str) -> list[str]:
+    """Return the lines of a file of secrets that count, with their padding."""
+    return list(filter(is_secret_line, text.split("\n")))  # `splitlines` would end a comment at a form feed.
+
+
+def only_secret(text: str) -> str:
+    """Return the text of a file for one secret without its comments and blank lines. It may be empty."""
+    return "\n".join(secret_lines(text))
 
 
 def parse_toml(path: Path, text: str) -> dict[str, Any]:

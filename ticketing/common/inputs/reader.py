@@ -11,7 +11,7 @@ lazy import difflib
 lazy import inspect
 
 from ticketing.common.advice import Prose, cmd
-from ticketing.common.inputs.files import parse_toml, read_secret_file, read_text
+from ticketing.common.inputs.files import NO_SECRET, parse_toml, read_secret_file, read_text, secret_lines
 from ticketing.common.inputs.lines import find_lines, line_of
 from ticketing.common.inputs.problems import ConfigError, Problem, config_error
 from ticketing.common.inputs.values import parse_duration, trim
@@ -68,11 +68,18 @@ class TomlFile:
         return self.path.parent / text
 
     def secret(self, key: str, text: str) -> str | None:
-        """Read the secret file that `key` names, and warn about loose permissions."""
+        """Return the whole text of the secret file that `key` names, and warn about loose permissions.
+
+        Return None, and record an error, if the file is unreadable or has no secret. No caller may take that for
+        "no authentication".
+        """
         path = self.beside(text)
         content, error_text = read_secret_file(path)
         if error_text:
             self.problem(key, f"cannot read {path}: {error_text}")
+            return None
+        if not secret_lines(content):
+            self.problem(key, f"{path} {NO_SECRET}")
             return None
         self.check_mode(path, key)
         return content
