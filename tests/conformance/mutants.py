@@ -131,8 +131,8 @@ MUTANTS = (
         "any-hint-followed-without-tls",
         "an_unconfigured_remote_leader_is_not_dialled_without_tls",
         "client/net/pool.py",
-        "if not (local or verified(self._settings.access.tls)):",
-        "if False:",
+        "return local or verified(self._settings.access.tls)",
+        "return True",
     ),
     Mutant(
         "too-many-hinted-addresses",
