@@ -28,6 +28,7 @@ class Behaviour:
         "prefix",
         "resend",
         "stray",
+        "text_owners",
         "think_ns",
         "waits",
     )
@@ -62,6 +63,8 @@ class Behaviour:
         self.garbage = choice((0.0, 0.0, 0.002))
         self.resend = 0.0
         """Unanswered acquires that are repeated on the next session under the same owner."""
+        self.text_owners = 0.0
+        """Owners that read as the beginning of a key. An `A` with such an owner locks both of its readings."""
         self.prefix = b"key"
 
     def follow(self, theme: Theme, world: World) -> None:

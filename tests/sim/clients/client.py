@@ -1,6 +1,7 @@
 """Simulated clients. They speak the wire protocol, sometimes incorrectly, and record a history in true time."""
 
 from collections.abc import Callable, Sequence
+from string import ascii_letters
 
 from tests.sim.clients.behaviour import Behaviour
 from tests.sim.clients.mistakes import draw_mistake, encode_mistake
@@ -230,6 +231,8 @@ class Client:
         wait = world.rng.choice(behaviour.waits)
         lease = world.rng.choice(behaviour.leases)
         owner = world.rng.getrandbits(63) | TOP_BIT
+        if world.chance(behaviour.text_owners):
+            owner = int.from_bytes(("é" + "".join(world.rng.choices(ascii_letters, k=6))).encode())
         if world.chance(behaviour.late_copies / 3):
             self._cancel(session, owner, key)  # The cancel has overtaken its acquire.
             return

@@ -30,9 +30,9 @@ class ControlOperator:
         self._scenario, self._checks = scenario, checks
         self._world, self._rng = scenario.world, scenario.world.rng
         self.only_spares = False
-        self.every_ns = self._rng.choice((60, 200, 600)) * MS
+        self.every_ns = self._rng.choice((60, 200, 400)) * MS
         """The mean time between two commands."""
-        self.aimed = self._rng.choice((0.0, 0.1, 0.3))
+        self.aimed = self._rng.choice((0.0, 0.2, 0.5))
         """The share of the commands that get a fault of their own."""
         self._pause_share = self._rng.choice((0.1, 0.4, 0.8))
         self._world.after(MS, self._act)

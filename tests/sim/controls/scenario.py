@@ -3,6 +3,7 @@
 Most are general runs with more faults of disks and links. The others are runs of the majority family.
 """
 
+from tests.sim.clients.pool_client import PoolClient
 from tests.sim.controls.operator import ControlOperator
 from tests.sim.controls.paused_queue import lapse_behind_a_pause, queue_behind_a_pause
 from tests.sim.invariants.controls import ControlChecks
@@ -15,6 +16,10 @@ from ticketing.protocol.releases import WEIGHTS
 FIRST_SEED = 4 * 10**12
 MAJORITY_EVERY = 13
 """One seed in this many recovers by a majority. Those runs are the longest."""
+FULL_POOL_EVERY = 4
+"""In one seed in this many, another client keeps the pool full."""
+TEXT_OWNERS_EVERY = 9
+"""In one seed in this many, some legacy acquires have two readings."""
 
 
 def draw_scenario(seed: int, **options) -> Scenario:
@@ -35,6 +40,13 @@ class ControlledScenario(Scenario):
     def __init__(self, seed: int, **options) -> None:
         super().__init__(seed, **options)
         self.controls = _add_operator(self)
+        if seed % FULL_POOL_EVERY == 1 and not self.swarm.tiny:
+            client = self.new_lock_client(PoolClient)
+            client.generating = True
+            client.generate()
+        # The recount of tiny limits does not know key sets.
+        if seed % TEXT_OWNERS_EVERY == TEXT_OWNERS_EVERY - 1 and not self.swarm.tiny:
+            self.behaviour.legacy = self.behaviour.text_owners = 0.5
         if self.world.chance(0.5):
             self.upgrade.unfinished_version = WEIGHTS
         # A node with a failed disk cannot save its state, so graceful stops could end a spared domain.

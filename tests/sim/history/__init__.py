@@ -127,6 +127,8 @@ def refusals_have_a_reason(history: Observations) -> None:
             reason = (request.op == "A" and not led) or not serving.gate_was_open(
                 node, request.sent_ns, request.answered_ns
             )
+            # A plain try stays parked while the leader defers grants, but a key set's is refused.
+            reason = reason or request.is_key_set
             reason = reason or history.may_be_paused(request.key, request.sent_ns, request.answered_ns)
         if not reason:
             raise Violation("B without a bound", f"{request!r}")

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from tests.sim.history.calls import Call
 from tests.sim.history.serving import Serving
 from tests.sim.world import S
+from ticketing.protocol.frames import ownerless_key
 lazy from ticketing.server.locks.controls import Controls
 
 SURE = 998
@@ -57,6 +58,11 @@ class Request:
         self.answered_ns = 0
         self.token = 0
         self.waited_ms = 0
+
+    @property
+    def is_key_set(self) -> bool:
+        """Whether this is an `A` with two readings, which a node treats as a set of both keys."""
+        return self.op == "A" and bool(ownerless_key(self.ident, self.key))
 
     def __repr__(self) -> str:
         ident = f"{self.ident}" if self.op in "RX" else f"{self.ident:x}"

@@ -38,8 +38,8 @@ MUTANTS = (
     Mutant(
         "lowered-pool-overbooked",
         MANAGER + "in_flight/group_grants.py",
-        "return used + added <= smallest and pending",
-        "return pending",
+        "smallest = self._controls.pools[",
+        "smallest = SHARED or self._controls.pools[",
         "holders of slots above a lowered limit do not count",
         "a pool keeps its limit",
         strict=True,
