@@ -84,6 +84,8 @@ var (
 		BlockedBy            string
 		Version              uint64
 		InUse                int
+		Pause                *Pause
+		PoolLimit            int
 	}{})
 	_ = Holder(struct {
 		Token                  uint64

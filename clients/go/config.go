@@ -304,10 +304,13 @@ func (f *configFile) readToken(path string) (string, *Error) {
 	if err != nil {
 		return "", f.problem("cannot read the token_file of %s: %v", f.path, err).because(err)
 	}
-	if trim(text) == "" {
-		return "", f.problem("the token_file of %s is empty; write the client token to it", f.path)
+	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(line string) bool {
+		return trim(line) == "" || strings.HasPrefix(trim(line), "#")
+	})
+	if len(lines) == 0 {
+		return "", f.problem("the token_file of %s is empty, or has only comments; write the client token to it", f.path)
 	}
-	return strings.TrimRight(text, "\n"), nil
+	return strings.Join(lines, "\n"), nil
 }
 
 // stringList converts a TOML array of strings, or one string.

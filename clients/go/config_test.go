@@ -45,7 +45,7 @@ func TestFindingTheConfiguration(t *testing.T) {
 		"only variables":        {nil, texts{"TICKETING_ADDRS": "right", "TICKETING_TOKEN": "secret"}},
 		"variables and a file":  {texts{here: wrong + "\ntoken = 'secret'"}, texts{"TICKETING_ADDRS": "right"}},
 		"a byte order mark":     {texts{here: "\uFEFF" + right}, nil},
-		"a token file":          {texts{cluster: "addrs = 'right'\ntoken_file = 't'", "ticketing-cluster/t": "secret\r\n"}, nil},
+		"a token file":          {texts{cluster: "addrs = 'right'\ntoken_file = 't'", "ticketing-cluster/t": "# shop\r\n\r\nsecret\r\n # old"}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inEmptyHome(t, test.files, test.variables)
@@ -184,6 +184,13 @@ func TestAShortWaitNamesAMissingTLSSetting(t *testing.T) {
 	}
 	_, err = broker.Lock(t.Context(), "key", MaxWait(time.Millisecond))
 	if want := "if the node uses TLS, set tls in " + filepath.Join(home, "client.toml"); !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestACommentInATokenFileIsNoToken(t *testing.T) {
+	inEmptyHome(t, texts{"client.toml": "addrs = 'a'\ntoken_file = 't'", "t": byteOrderMark + "# shop\n\n\t# old\n"}, nil)
+	if _, err := FromConfig(""); !errors.Is(err, ErrInvalidInput) || !strings.Contains(err.Error(), "only comments") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -89,7 +89,7 @@ func (e *engine) start(now instant, t target) {
 	e.unconfirmed, e.waiting.byKey = map[string][]*command{}, map[string]int{}
 	e.explanations = map[string]*inspection{}
 	e.failures = map[string]*Error{}
-	e.markers.grantedAt, e.markers.warned = map[string]instant{}, map[string]bool{}
+	e.markers = markers{pending: map[marker]*timer{}, grantedAt: map[string]instant{}, warned: map[string]bool{}}
 	e.windowTimer.run = e.flush
 	e.handoverTimer.run = e.flush
 	e.huntTimer.run = e.hunt

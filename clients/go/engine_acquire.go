@@ -28,6 +28,7 @@ type acquire struct {
 	sentAt  instant
 	number  uint64      // of the latest request among its session's, from 1
 	last    bool        // the wait on the wire reaches the deadline
+	causes  causes      // of the reply to the latest request
 	check   *inspection // the leader check of a try-acquire that was refused as busy
 
 	roundTrip   time.Duration // of the latest request's session
@@ -204,7 +205,7 @@ func (e *engine) sendAcquire(a *acquire, s *session) {
 	a.session, a.sentAt, a.last, a.roundTrip = s, e.now, left <= longest, s.roundTrip
 	counts := a.usesWindow()
 	s.requests++
-	a.number = s.requests
+	a.number, a.causes = s.requests, nil
 	f := &a.frame
 	if a.isMarker() {
 		f.Lease = e.markerLease(a)
@@ -309,13 +310,15 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 		e.dispatch(a)
 	case wire.Timeout:
 		if a.last || e.now >= a.deadline {
-			e.conclude(a, nil, a.timeout())
+			e.conclude(a, nil, a.timeout().withPause(a.pause()))
 			break
 		}
 		e.unlist(a)
 		e.dispatch(a)
 	case wire.Busy:
-		if a.try() {
+		if refusal := a.explainedRefusal(); refusal != nil {
+			e.conclude(a, nil, refusal)
+		} else if a.try() {
 			// A leader that has lost its majority gives this reply too, until it steps down.
 			e.unlist(a)
 			e.startCheck(a, s)
@@ -325,10 +328,14 @@ func (e *engine) acquireAnswered(a *acquire, r *wire.Reply) error {
 	case wire.QueueFull:
 		e.conclude(a, nil, a.queueFull())
 	case wire.Denied:
-		e.conclude(a, nil, deniedError(keys...))
+		e.conclude(a, nil, deniedError(a.causes[wire.OutOfScope], keys...))
 	case wire.Unsupported:
 		e.conclude(a, nil, a.unsupported())
 	case wire.Conflict, wire.ConflictLimit:
+		if a.frame.Pool && r.Limit == wire.NoPool {
+			e.conclude(a, nil, noPoolError(a.key()))
+			break
+		}
 		use := "as a semaphore, or with another limit"
 		if r.Op == wire.ConflictLimit {
 			if use = "as a lock"; r.Limit != 0 {
@@ -528,7 +535,9 @@ func (a *acquire) busy() *Error {
 
 func (a *acquire) unsupported() *Error {
 	reason := "a node is too old for this kind of lock; upgrade every node"
-	if a.frame.Weight > 1 {
+	if a.frame.Pool {
+		reason = "pools need a finished upgrade; an operator runs `ticketing finish-upgrade`"
+	} else if a.frame.Weight > 1 {
 		reason = "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"
 	}
 	return newError(ErrUnsupported, "cannot lock %s: %s", quoted(a.frame.Keys), reason)

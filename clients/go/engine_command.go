@@ -205,7 +205,7 @@ func (e *engine) commandAnswered(s *session, r *wire.Reply) error {
 		s.commands[r.ID] = slices.Delete(attempts, i, i+1)
 	}
 	if r.Op == wire.Denied {
-		e.finish(c, false, deniedError(c.key))
+		e.finish(c, false, deniedError(nil, c.key))
 	} else {
 		e.finish(c, r.Op != wire.NotHeld, nil)
 	}

@@ -23,6 +23,7 @@ type inspection struct {
 	session  *session
 	id       uint64
 	sentAt   instant
+	causes   causes // of the reply to the latest request
 	refusals int
 	pause    timer
 	deadline timer
@@ -55,7 +56,7 @@ func (e *engine) sendInspection(q *inspection) {
 
 func (e *engine) writeInspection(q *inspection, s *session) {
 	e.leaveSession(q)
-	q.session, q.id, q.sentAt = s, e.newID(), e.now
+	q.session, q.id, q.sentAt, q.causes = s, e.newID(), e.now, nil
 	s.inspections[q.id] = q
 	e.write(s, wire.AppendInspect(s.output, q.id, q.version, q.token|wire.WeightsBit, q.key))
 }
@@ -86,7 +87,7 @@ func (e *engine) inspectionAnswered(q *inspection, r *wire.Reply) error {
 	q.session, q.domain = nil, s.Domain
 	switch {
 	case r.Op == wire.Inspected:
-		e.endInspection(q, newKeyState(r.Text, r.State), nil)
+		e.endInspection(q, newKeyState(r.Text, r.State, q.causes), nil)
 	case q.isCheck && r.Op == wire.NotLeading:
 		e.notLeading(s)
 		e.endInspection(q, nil, errCheckFailed)
@@ -100,7 +101,7 @@ func (e *engine) inspectionAnswered(q *inspection, r *wire.Reply) error {
 		e.endInspection(q, nil, newError(ErrBusy, "cannot inspect %q: the leader has too many open inspections; "+
 			"try again later", q.key))
 	case r.Op == wire.Denied:
-		e.endInspection(q, nil, deniedError(q.key))
+		e.endInspection(q, nil, deniedError(q.causes[wire.OutOfScope], q.key))
 	}
 	return nil
 }

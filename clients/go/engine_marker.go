@@ -11,7 +11,8 @@ import (
 // A marker is the lock that tells other hosts that a run of Once is taken. It is no ticket: nothing waits for it, and
 // it causes no event.
 //
-// Invariant: a call gets its marker only in the first half of its hold, and nothing releases it before the hold ends.
+// Invariant: a call gets its marker only in the first half of its hold, and nothing releases it before the hold ends,
+// unless a pause has kept that call from running its job.
 
 const (
 	markersMax    = 100_000     // that await their release; further ones expire
@@ -19,8 +20,13 @@ const (
 	sameRunTime   = time.Second // after a marker's grant, in which a call is not yet the schedule's next run
 )
 
+type marker struct {
+	key   string
+	token uint64
+}
+
 type markers struct {
-	pending   int                // that await their release
+	pending   map[marker]*timer  // the timer of each release
 	grantedAt map[string]instant // of the latest pending marker of each key
 	warned    map[string]bool    // by job
 }
@@ -39,22 +45,36 @@ func (a *acquire) lateMarker() *Error {
 
 // keepMarker releases a marker when its hold ends, so that the cluster counts no expiry.
 func (e *engine) keepMarker(key string, token uint64, end instant) {
-	if e.markers.pending >= markersMax {
+	if len(e.markers.pending) >= markersMax {
 		return
 	}
-	e.markers.pending++
 	e.markers.grantedAt[key] = e.now
-	domain, grantedAt := e.domain, e.now
-	e.timers.set(&timer{run: func() {
+	m, domain, grantedAt := marker{key, token}, e.domain, e.now
+	e.markers.pending[m] = &timer{run: func() {
 		if e.markers.grantedAt[key] == grantedAt {
 			delete(e.markers.grantedAt, key)
 		}
-		if e.markers.pending--; !e.closing && e.domain == domain {
+		if delete(e.markers.pending, m); !e.closing && e.domain == domain {
 			c := &command{op: opRelease, id: token, key: key, optional: true}
 			e.submit(c)
 			e.markUnconfirmed(c, []string{key})
 		}
-	}}, end)
+	}}
+	e.timers.set(e.markers.pending[m], end)
+}
+
+// freeMarker releases a marker before its hold ends, because its call will not run the job. A closing broker waits for
+// this release. It calls ended when the release has been answered or has failed.
+func (e *engine) freeMarker(values context.Context, m marker, ended func()) {
+	if release := e.markers.pending[m]; release != nil {
+		e.timers.stop(release)
+		delete(e.markers.pending, m)
+		delete(e.markers.grantedAt, m.key)
+	}
+	c := &command{op: opRelease, id: m.token, key: m.key, values: values}
+	c.then(func(bool, *Error) { ended() })
+	e.submit(c)
+	e.markUnconfirmed(c, []string{m.key})
 }
 
 // warnOfSkip reports a skipped run that no other host makes either. The call began at start.

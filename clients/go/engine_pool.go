@@ -253,6 +253,8 @@ func (e *engine) judgeRefusal() {
 		case failure == nil:
 		case failure.expired && undecided:
 			// Nodes with expired certificates still vote, so an address that has not failed yet may lead.
+		case failure.foreign && len(e.identity.members) > 0:
+			// A retired address may have been reused, and the members are dialled next.
 		case failure.Kind == ErrNotConnected:
 			down++
 		default:

@@ -114,7 +114,11 @@ func (e *engine) newSession(sl *slot, g greeting, l link) *session {
 	e.sessions = append(e.sessions, s)
 	e.report.event(noCall, nil, Event{Kind: EventSessionOpened, Detail: sl.address})
 	hello := wire.AppendReadsQueueFull(wire.AppendHello(nil, e.name))
-	if g.ClusterID != "" { // An older node would close the session.
+	// An older node would close the session after either of these frames.
+	if g.Explains {
+		hello = wire.AppendReadsExplanations(hello)
+	}
+	if g.ClusterID != "" {
 		hello = wire.AppendMembers(hello)
 	}
 	e.write(s, wire.AppendClockSample(hello, microseconds(e.now)))
@@ -177,6 +181,12 @@ func (e *engine) handle(s *session, r *wire.Reply) error {
 			return errors.New("it listed its members without a request")
 		}
 		e.heardMembers(s, r.Members)
+	case wire.Explained:
+		if a := s.acquires[r.ID]; a != nil {
+			a.causes.add(r.Explanation)
+		} else if q := s.inspections[r.ID]; q != nil {
+			q.causes.add(r.Explanation)
+		}
 	case wire.Moved:
 		s.handedOn = true
 		e.resigned(s)

@@ -12,11 +12,12 @@ type Kind string
 
 // The kinds of error.
 const (
-	// ErrTimeout means that the wait ended. The key stayed held, unless the error is also [ErrUnavailable], or a
+	// ErrTimeout means that the wait ended. The key stayed held or paused, unless the error is also [ErrUnavailable], or a
 	// context's deadline left a serving leader too little time to answer. A call that [MaxWaiting] or the leader
 	// refuses to queue has this kind too, and is also [ErrBusy].
 	ErrTimeout Kind = "timeout"
-	// ErrBusy means that overload, a quota, a capacity limit or a clock check refused the call. Try again later.
+	// ErrBusy means that overload, a quota, a capacity limit, a clock check or a [Pause] refused the call, or that its
+	// pool has too few permits in service. Try again later.
 	// It is also [ErrUnavailable] if the leader has just lost its majority.
 	ErrBusy Kind = "busy"
 	// ErrNotConnected means that a call that does not queue found no leader.
@@ -27,13 +28,15 @@ const (
 	ErrInsufficientLease Kind = "insufficient_lease"
 	// ErrLeaseLost means that the lock ended before it was released, so another caller may have held it.
 	ErrLeaseLost Kind = "lease_lost"
-	// ErrConflict means that the name is in use with another limit, or as another kind of lock.
+	// ErrConflict means that the name is in use with another limit, or as another kind of lock, or that a
+	// [Pool] does not exist.
 	ErrConflict Kind = "conflict"
-	// ErrUnsupported means that a node is too old for this library, or that a [Weight] needs a finished upgrade.
+	// ErrUnsupported means that a node is too old for this library, or that a [Weight] or a [Pool] needs a finished
+	// upgrade.
 	ErrUnsupported Kind = "unsupported"
 	// ErrAuth means that the cluster rejects the client token.
 	ErrAuth Kind = "auth"
-	// ErrDenied means that a key is outside the client token's prefixes.
+	// ErrDenied means that a key is outside the client token's prefixes, or that a [Weight] is above its quota.
 	ErrDenied Kind = "denied"
 	// ErrInvalidInput means that an argument or a setting is wrong. Nothing was sent.
 	ErrInvalidInput Kind = "invalid_input"
@@ -63,11 +66,14 @@ type Error struct {
 	Field, Value, Range string
 	// State shows who was in the way after ErrTimeout. It is nil if the leader did not say so in time.
 	State *KeyState
+	// Pause is set if an operator's pause caused ErrTimeout or ErrBusy.
+	Pause *Pause
 
 	message   string
 	cause     error
 	queueFull bool
 	expired   bool // the node's certificate or its CA has expired
+	foreign   bool // the node has another cluster ID
 	stopping  bool // the node refused or closed a session because it is shutting down
 	cutShort  bool // the call was already waiting when a drain or close told the leaders to stop
 }
@@ -166,11 +172,6 @@ func cutShortError() *Error {
 	err := closedError()
 	err.cutShort = true
 	return err
-}
-
-func deniedError(keys ...string) *Error {
-	return newError(ErrDenied, "access to %s is denied: the client token's prefixes do not cover it; "+
-		"use another key or another token", quoted(keys))
 }
 
 func interrupted(ctx context.Context, doing string) error {

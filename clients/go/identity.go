@@ -63,8 +63,10 @@ func (i *identity) checkNode(id, token string, connected bool) *Error {
 	if i.fromFile {
 		advice = "give the program the client.toml of the other cluster"
 	}
-	return newError(ErrProtocol, "the node belongs to cluster %s, but this program uses cluster %s; correct the addresses, "+
+	err := newError(ErrProtocol, "the node belongs to cluster %s, but this program uses cluster %s; correct the addresses, "+
 		"or %s", id, i.expected, advice)
+	err.foreign = true
+	return err
 }
 
 // acceptNode takes a node that checkNode has passed, and that has accepted the token.

@@ -172,6 +172,19 @@ func TestTheLeadersMembersAreDialledOnlyAfterAFailedSearchAndUntilThereIsALeader
 	}
 }
 
+func TestReusedAddressesAreNoRefusalWhileTheBrokerKnowsMembers(t *testing.T) {
+	d := newDialler("a:1 b:1 c:1", ourID)
+	leader := d.open(0, ourID, "a:1")
+	d.received(leader, []byte("Ox:1\n"))
+	d.crash(leader)
+	for slot := range 3 {
+		d.open(slot, theirID, "a:1")
+	}
+	if d.run(4 * time.Second); d.refusal != nil || !slices.Contains(d.dials, "x:1") {
+		t.Errorf("the broker dialled %q, and has the refusal %v", d.dials, d.refusal)
+	}
+}
+
 func TestAFollowersListCountsOnceItLeads(t *testing.T) {
 	d := newDialler("a:1 b:1", ourID)
 	d.open(0, ourID, "a:1")

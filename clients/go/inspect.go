@@ -25,6 +25,10 @@ type KeyState struct {
 	Version uint64
 	// InUse is the sum of all holders' weights, so for a semaphore it is the number of permits in use.
 	InUse int
+	// Pause is set while an operator has paused the key.
+	Pause *Pause
+	// PoolLimit is the limit that an operator has set for the pool with this name. It is 0 if there is no such pool.
+	PoolLimit int
 }
 
 // A Holder is one grant of a key.
@@ -41,10 +45,13 @@ type Holder struct {
 	Weight int
 }
 
-func newKeyState(key string, s *wire.State) *KeyState {
+func newKeyState(key string, s *wire.State, explained causes) *KeyState {
 	state := &KeyState{
 		Key: key, HolderCount: int(s.HolderCount), Waiting: int(s.Waiting), BlockedBy: s.BlockedBy, Version: s.Version,
-		InUse: int(s.InUse),
+		InUse: int(s.InUse), Pause: explained.pause(),
+	}
+	if pool := explained[wire.Pool]; pool != nil {
+		state.PoolLimit = int(pool.Number)
 	}
 	for _, h := range s.Holders {
 		holder := Holder{
@@ -72,6 +79,8 @@ func (b *Broker) Inspect(ctx context.Context, key string) (*KeyState, error) {
 
 // Watch yields a key's state now and after each change of its holders. It waits through outages, and a slow loop
 // skips to the newest state. It ends by yielding an error: that of ctx, or one that waiting cannot cure.
+//
+// A pause or a new limit of a pool is no change of the holders, so it shows only with the next one.
 func (b *Broker) Watch(ctx context.Context, key string) iter.Seq2[*KeyState, error] {
 	return func(yield func(*KeyState, error) bool) {
 		version, refusals := uint64(wire.AtOnce), 0
@@ -180,6 +189,11 @@ answers:
 		case <-tooLate:
 			break answers
 		}
+		if s := q.value; s != nil && s.Pause != nil && !a.try() {
+			// The call ended before the leader's reply, which would have named the pause.
+			err.withPause(new(*s.Pause))
+			return
+		}
 		if s := q.value; s != nil && (len(s.Holders) > 0 || s.BlockedBy != "" && err.State == nil) {
 			if err.State = s; len(s.Holders) > 0 {
 				break
@@ -206,7 +220,8 @@ func (s *KeyState) describe(asked *wire.Acquire) string {
 		text += fmt.Sprintf(", and by %d more", s.HolderCount-1)
 	}
 	if h.Limit != 0 && (asked.Weight > 1 || s.InUse != s.HolderCount) {
-		text += fmt.Sprintf("; %d of %d permits are in use, and this call needs %d", s.InUse, h.Limit, max(asked.Weight, 1))
+		text += fmt.Sprintf("; %d of %d permits are in use, and this call needs %d",
+			s.InUse, cmp.Or(s.PoolLimit, h.Limit), max(asked.Weight, 1))
 	}
 	if asked.Limit == wire.SharedLimit && h.Shared && s.Waiting > 0 {
 		text += "; a waiting writer stops later readers"

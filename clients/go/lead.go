@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// Lead makes this program a candidate in a leader election. It waits for the key, through outages, and calls lead
-// with a context that ends when the lease is lost, when ctx ends, or when the broker starts to drain or close.
+// Lead makes this program a candidate in a leader election. It waits for the key, through outages and pauses, and
+// calls lead with a context that ends when the lease is lost, when ctx ends, or when the broker starts to drain or
+// close.
 //
 // When lead has returned, Lead releases the key and waits for the reply. If the lease turns out to be lost, Lead
 // waits for the key again, whatever lead returned. Otherwise it returns the result of lead. It also returns when
@@ -59,10 +60,10 @@ func (b *Broker) Lead(ctx context.Context, key string, lead func(context.Context
 			if excused != nil {
 				b.warnOfExcused(ctx, key, excused)
 			}
-		} else if _, own := err.(*Error); own && !errors.Is(err, context.DeadlineExceeded) {
+		} else if own, ok := err.(*Error); ok && !errors.Is(err, context.DeadlineExceeded) {
 			// Any other error wraps the context's cause, which may be another call's outage, as in an errgroup.
 			again = errors.Is(err, ErrUnavailable) || errors.Is(err, ErrBusy) && !errors.Is(err, ErrTimeout) ||
-				errors.Is(err, ErrInsufficientLease) || errors.Is(err, ErrClosed)
+				errors.Is(err, ErrInsufficientLease) || errors.Is(err, ErrClosed) || own.Pause != nil
 		}
 		switch stopped := ctx.Err() != nil; {
 		case !stopped && b.accepting.Err() != nil:

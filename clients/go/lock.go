@@ -18,6 +18,8 @@ import (
 // The request leaves the queue shortly before the deadline, so that no grant arrives too late to be used. An error
 // matches DeadlineExceeded only once the context has ended. Use [MaxWaiting] to refuse callers at once in a rush.
 //
+// The call waits through an operator's pause. If its wait ends first, the error has a [Pause].
+//
 // Locks are not re-entrant: a second call for the same key waits for the first ticket.
 func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
 	return b.LockAll(ctx, []string{key}, options...)
@@ -25,7 +27,8 @@ func (b *Broker) Lock(ctx context.Context, key string, options ...Option) (*Tick
 
 // TryLock is like [Broker.Lock] but does not queue: it fails with [ErrTimeout] if the key is not free. It allows
 // the broker 3 s to connect or reconnect, and during a longer outage it fails at once with [ErrNotConnected].
-// It follows a planned change of leader. Every error that an outage causes is also [ErrUnavailable].
+// It follows a planned change of leader. Every error that an outage causes is also [ErrUnavailable]. For a paused key
+// it fails with [ErrBusy], and the error has a [Pause].
 func (b *Broker) TryLock(ctx context.Context, key string, options ...Option) (*Ticket, error) {
 	return b.Lock(ctx, key, append(slices.Clip(options), MaxWait(0))...)
 }
@@ -76,7 +79,7 @@ func (b *Broker) LockAll(ctx context.Context, keys []string, options ...Option) 
 	case a.overLimit:
 		runtime.Gosched() // A retry loop must not keep the holder from running.
 		return nil, a.err
-	case a.err.Kind == ErrTimeout && !a.err.queueFull:
+	case a.err.Kind == ErrTimeout && !a.err.queueFull && a.err.Pause == nil:
 		b.explainTimeout(a)
 	}
 	kind := a.err.Kind

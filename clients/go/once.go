@@ -22,6 +22,8 @@ const oncePause = 100 * time.Millisecond
 // half of the hold, and then fails with [ErrUnavailable]. After an outage, only calls that start within half of the
 // hold exclude each other.
 //
+// If an operator has paused the key, Once fails at once with [ErrBusy], and the error has a [Pause].
+//
 // The work's context ends when the lease is lost or when ctx ends. After a run, the error is that of work, joined with
 // [ErrLeaseLost] if the lease is known to be lost. Once then waits up to 5 s for the release of the job's key, so that
 // a process that is frozen next does not cost the following run. A failed release is only logged.
@@ -36,14 +38,22 @@ func (b *Broker) Once(
 	if bad != nil {
 		return false, bad
 	}
-	var t *Ticket
-	for _, r := range []request{marker, job} {
-		if t, err = b.insist(ctx, r); t == nil {
-			if err == nil {
-				b.do(func(e *engine) { e.warnOfSkip(valuesOf(ctx), key, &r, start) })
-			}
-			return false, err
+	take := func(r request) (t *Ticket) {
+		if t, err = b.insist(ctx, r); t == nil && err == nil {
+			b.do(func(e *engine) { e.warnOfSkip(valuesOf(ctx), key, &r, start) })
 		}
+		return t
+	}
+	taken := take(marker)
+	if taken == nil {
+		return false, err
+	}
+	t := take(job)
+	if t == nil {
+		if own, ok := err.(*Error); ok && own.Pause != nil {
+			b.giveBack(ctx, taken)
+		}
+		return false, err
 	}
 	released := t.Do(ctx, func(ctx context.Context, t *Ticket) error {
 		err = work(ctx, t)
@@ -72,10 +82,23 @@ func (b *Broker) onceRequests(
 		err = invalid("option", "for Once", "Lease, AutoExtend, AutoExtendFor or Note, because Once neither waits nor shares")
 	default:
 		job.insistUntil, job.unconfirmed = start+hold/2, false
-		marker = request{broker: b, insistUntil: job.insistUntil, markerEnd: start + hold}
+		marker = request{broker: b, insistUntil: job.insistUntil, markerEnd: start + hold, job: key}
 		marker.frame.Keys = []string{markerOf(key)}
 	}
 	return marker, job, err
+}
+
+// giveBack frees a marker, so that no other host skips a run that nobody has made. It waits for the leader's reply,
+// because the program may exit next.
+func (b *Broker) giveBack(ctx context.Context, taken *Ticket) {
+	answered := make(chan struct{})
+	b.do(func(e *engine) {
+		e.freeMarker(valuesOf(ctx), marker{taken.keys[0], taken.token}, func() { close(answered) })
+	})
+	select {
+	case <-answered:
+	case <-ctx.Done():
+	}
 }
 
 // insist tries a key until a leader decides. It returns neither a ticket nor an error if the key is held.
@@ -100,6 +123,8 @@ func (b *Broker) insist(ctx context.Context, r request) (*Ticket, error) {
 			return nil, cutShortError()
 		case errors.Is(err, ErrClosed):
 			return nil, closedError()
+		case err.Pause != nil:
+			return nil, err
 		case err.Unavailable, errors.Is(err, ErrBusy), err.Kind == ErrInsufficientLease:
 			last = err
 			sleep(ctx, min(oncePause, r.insistUntil-elapsed()))

@@ -91,7 +91,7 @@ func TestAMarkerIsNoTicketAndIsReleasedWhenTheHoldEnds(t *testing.T) {
 	if m.run(marker.markerEnd - modelStep - m.now); len(m.grants) != 1 || len(m.engine().tickets) > 0 {
 		t.Errorf("during the hold: %d grants and %d tickets", len(m.grants), len(m.engine().tickets))
 	}
-	if m.run(3 * modelStep); len(m.grants) > 0 || m.frames['R'] != 1 || m.engine().markers.pending+len(m.engine().markers.grantedAt) > 0 {
+	if m.run(3 * modelStep); len(m.grants) > 0 || m.frames['R'] != 1 || len(m.engine().markers.pending)+len(m.engine().markers.grantedAt) > 0 {
 		t.Errorf("after the hold: %d grants and %d releases", len(m.grants), m.frames['R'])
 	}
 }

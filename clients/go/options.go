@@ -25,6 +25,7 @@ type options struct {
 	weight      *int
 	maxWaiting  *int
 	shared      bool
+	pool        bool
 	otherLimits bool
 	note        string
 	extendFor   time.Duration // 0 turns automatic extension off
@@ -57,14 +58,22 @@ func MinWorkBudget(d time.Duration) Option { return func(o *options) { o.budget 
 func Shared() Option { return func(o *options) { o.shared = true } }
 
 // Semaphore asks for one of limit permits, or for several with [Weight]. The limit is from 1 to 10,000, and all users
-// of the key must give the same one.
+// of the key must give the same one. If an operator has made the name a pool, the limits may differ, and the call gets
+// only slots below its own.
 func Semaphore(limit int) Option { return func(o *options) { o.limit = &limit } }
 
-// Weight asks for n permits of a [Semaphore], from 1 to its limit. The default is 1. The call gets all of them or none,
-// under one lease and one fencing token, and later calls wait behind it. [Ticket.Slots] says which permits it got.
+// Pool is like [Semaphore], but uses the limit that an operator has set with `ticketing pool set`.
 //
-// The call fails with [ErrInvalidInput] for another n or without Semaphore. Above 1, it fails with [ErrUnsupported]
-// until the cluster's upgrade to 2.0 is finished.
+// The call fails with [ErrConflict] if there is no such pool, with [ErrBusy] if the pool has fewer permits in service
+// than the call's [Weight], and with [ErrUnsupported] until the cluster's upgrade to 3.0 is finished.
+func Pool() Option { return func(o *options) { o.pool = true } }
+
+// Weight asks for n permits of a [Semaphore] or a [Pool], from 1 to its limit. The default is 1. The call gets all of
+// them or none, under one lease and one fencing token, and later calls wait behind it. [Ticket.Slots] says which permits
+// it got.
+//
+// The call fails with [ErrInvalidInput] for another n or another kind of lock, and with [ErrDenied] if n is above the
+// client token's quota. Above 1, it fails with [ErrUnsupported] until the cluster's upgrade to 2.0 is finished.
 func Weight(n int) Option { return func(o *options) { o.weight = &n } }
 
 // AllowOtherLimits lets a [Semaphore] request wait among holders with another limit, instead of failing with
@@ -108,6 +117,7 @@ type request struct {
 	// release of that grant continues for as long as tries do.
 	insistUntil instant
 	markerEnd   instant // the end of the hold, in the request for a marker
+	job         string  // the job's key, in the request for a marker
 }
 
 func isSemaphore(limit uint16) bool { return limit != 0 && limit != wire.SharedLimit }
@@ -125,6 +135,7 @@ func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) 
 		return r, err
 	}
 	b.checkUnit(ctx, "the limit of AutoExtendFor", r.extendFor)
+	permits := r.limit != nil || r.pool
 	switch {
 	case r.extendFor < 0:
 		return r, invalid("auto_extend", r.extendFor, "0 or more")
@@ -140,16 +151,24 @@ func (b *Broker) newRequest(ctx context.Context, keys []string, given []Option) 
 		return r, invalid("limit", *r.limit, "from 1 to 10000")
 	case r.limit != nil && r.shared:
 		return r, invalid("limit", *r.limit, "absent for a reader; use Semaphore or Shared, not both")
-	case r.weight != nil && r.limit == nil:
-		return r, invalid("weight", *r.weight, "absent for a lock or a reader; add Semaphore, or omit Weight")
-	case r.weight != nil && (*r.weight < 1 || *r.weight > *r.limit):
+	case r.limit != nil && r.pool:
+		return r, invalid("limit", *r.limit, "absent for a pool; use Semaphore or Pool, not both")
+	case r.shared && r.pool:
+		return r, invalid("shared", true, "absent for a pool; use Shared or Pool, not both")
+	case r.weight != nil && !permits:
+		return r, invalid("weight", *r.weight, "absent for a lock or a reader; add Semaphore or Pool, or omit Weight")
+	case r.weight != nil && r.pool && (*r.weight < 1 || *r.weight > wire.MaxPermits):
+		return r, invalid("weight", *r.weight, "from 1 to the pool's limit")
+	case r.weight != nil && r.limit != nil && (*r.weight < 1 || *r.weight > *r.limit):
 		return r, invalid("weight", *r.weight, fmt.Sprintf("from 1 to the limit of %d", *r.limit))
-	case r.limit == nil && r.otherLimits:
+	case !permits && r.otherLimits:
 		return r, invalid("limit", nil, "set with Semaphore if AllowOtherLimits is used")
-	case len(f.Keys) > 1 && (r.limit != nil || r.shared):
+	case len(f.Keys) > 1 && (permits || r.shared):
 		return r, invalid("keys", quoted(keys), "1 key for a reader or a semaphore")
 	case r.shared:
 		f.Limit = wire.SharedLimit
+	case r.pool:
+		f.Limit, f.Pool = wire.MaxPermits, true
 	case r.limit != nil:
 		f.Limit = uint16(*r.limit)
 	}

@@ -29,7 +29,8 @@ import (
 const MaxHold = 160 * time.Second
 
 // ErrElsewhere means that another scheduler has the run or is the leader. Any other error from Lock or IsLeader
-// may mean that no scheduler runs the job, so they log it with the broker's logger.
+// may mean that no scheduler runs the job, so they log it with the broker's logger. An operator's pause is such an
+// error: it is ticketing.ErrBusy, and has a ticketing.Pause.
 var ErrElsewhere = errors.New("gocronlock: another scheduler runs the job")
 
 // A run waits for its lock for as long as the hold, but within these limits. The lower one leaves time for a round
@@ -82,7 +83,10 @@ func (h holder) try(ctx context.Context, key string, began time.Time) (*ticketin
 
 // warnOfSkip logs why a run is skipped, because gocron does not. Another scheduler's run and a shutdown need no warning.
 func (h holder) warnOfSkip(ctx context.Context, key string, err error) {
-	if err != nil && !errors.Is(err, ErrElsewhere) && !errors.Is(err, context.Canceled) {
+	if failure, ok := err.(*ticketing.Error); ok && failure.Pause != nil {
+		h.broker.Logger().WarnContext(ctx, "gocronlock: skipping a run, because an operator has paused its key; "+
+			"the first run after the pause takes place as usual", "key", key, "reason", err)
+	} else if err != nil && !errors.Is(err, ErrElsewhere) && !errors.Is(err, context.Canceled) {
 		h.broker.Logger().WarnContext(ctx, "gocronlock: skipping a run, which no scheduler may make; check the cluster, "+
 			"and start the job by hand if it cannot wait for its next run", "key", key, "reason", err)
 	}

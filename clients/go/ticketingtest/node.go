@@ -1,7 +1,8 @@
 // Package ticketingtest helps to test code that takes locks.
 //
-// [Start] runs a real node for one test, and can expire a lease or stop the node. It needs the `ticketing` command on
-// PATH. If TICKETING_TEST_CONFIG names the client.toml of a running node, it uses that node instead.
+// [Start] runs a real node for one test, and can expire a lease, create a pool, pause a key or stop the node. It needs
+// the `ticketing` command on PATH. If TICKETING_TEST_CONFIG names the client.toml of a running node, it uses that node
+// instead.
 //
 // [NewTicket] makes a ticket for a unit test that needs no node.
 package ticketingtest
@@ -34,7 +35,8 @@ type Node struct {
 	Config ticketing.Config
 	// ConfigFile is the path of the node's client.toml, for ticketing.FromConfig or $TICKETING_CONFIG.
 	ConfigFile string
-	// External says that TICKETING_TEST_CONFIG names the node. Other tests then share it, and it cannot be stopped.
+	// External says that TICKETING_TEST_CONFIG names the node. Other tests then share it, and a test cannot stop it
+	// or change its pools and pauses.
 	External bool
 
 	mu      sync.Mutex
@@ -143,7 +145,7 @@ func (n *Node) Stop(t testing.TB) {
 	t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.control(t, "stop")
+	n.control(t, "stop", request{"command": "stop"})
 	n.stopped = true
 }
 
@@ -153,20 +155,44 @@ func (n *Node) Start(t testing.TB) {
 	t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.control(t, "start")
+	n.control(t, "start", request{"command": "start"})
 	n.stopped = false
 	for _, broker := range n.brokers {
 		n.waitReady(t, broker)
 	}
 }
 
-func (n *Node) control(t testing.TB, command string) {
+// SetPool creates a pool with limit permits for ticketing.Pool, or changes its limit. It fails if the node is External.
+func (n *Node) SetPool(t testing.TB, name string, limit int) {
+	t.Helper()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.control(t, "set a pool on", request{"command": "set_pool", "name": name, "limit": limit})
+}
+
+// Pause pauses a key until [Node.Resume], as an operator would. Callers get the reason. It fails if the node is External.
+func (n *Node) Pause(t testing.TB, key, reason string) {
+	t.Helper()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.control(t, "pause a key on", request{"command": "pause", "key": key, "reason": reason})
+}
+
+// Resume ends the pause of a key. Repeating it is harmless. It fails if the node is External.
+func (n *Node) Resume(t testing.TB, key string) {
+	t.Helper()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.control(t, "resume a key on", request{"command": "resume", "key": key})
+}
+
+func (n *Node) control(t testing.TB, action string, command request) {
 	t.Helper()
 	if n.External {
-		t.Fatalf("cannot stop or start the node that %s names, because this test did not start it. "+
-			"Unset the variable, or skip this test.", variable)
+		t.Fatalf("cannot %s the node that %s names, because this test did not start it. "+
+			"Unset the variable, or skip this test.", action, variable)
 	}
 	if err := n.process.send(command); err != nil {
-		t.Fatalf("cannot %s the test node: %v", command, err)
+		t.Fatalf("cannot %s the test node: %v", action, err)
 	}
 }

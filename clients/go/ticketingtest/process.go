@@ -22,6 +22,8 @@ type process struct {
 	stderr  bytes.Buffer
 }
 
+type request map[string]any
+
 type reply struct {
 	Config string
 	Error  *struct{ Message string }
@@ -74,8 +76,8 @@ func (p *process) read() (r reply, err error) {
 	return r, nil
 }
 
-func (p *process) send(command string) error {
-	if _, err := fmt.Fprintf(p.input, "{\"command\": %q}\n", command); err != nil {
+func (p *process) send(request request) error {
+	if err := json.NewEncoder(p.input).Encode(request); err != nil {
 		return err
 	}
 	_, err := p.read()

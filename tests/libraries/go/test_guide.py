@@ -139,7 +139,7 @@ def test_the_guides_tests_pass(module):
     run_with_go(["sh", "-ec", "go mod tidy; go test -race -c"], module)
     (module / "report_test.go").unlink()
     output = run(module / "shop.test", "-test.v", env=os.environ | {"TICKETING_TEST_CONFIG": ""})
-    assert output.count("--- PASS") == 2, output
+    assert output.count("--- PASS") == 3, output
 
 
 @pytest.fixture(scope="module")

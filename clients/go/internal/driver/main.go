@@ -31,7 +31,7 @@ type call struct {
 	Key, Note                   string
 	Keys                        []string
 	Limit, Weight, Inside       *int
-	Shared                      bool
+	Shared, Pool                bool
 	MaxWaiting                  *int          `json:"max_waiting"`
 	AllowOtherLimits            bool          `json:"allow_other_limits"`
 	AutoExtend                  bool          `json:"auto_extend"`
@@ -133,11 +133,15 @@ func answer(id int, result object, err error) object {
 	case errors.Is(err, errWork):
 		return object{"id": id, "error": "work", "message": err.Error()}
 	case errors.As(err, &failure):
-		return object{
+		line := object{
 			"id": id, "error": string(failure.Kind), "message": err.Error(),
 			"field": failure.Field, "value": failure.Value, "range": failure.Range,
 			"unavailable": errors.Is(err, ticketing.ErrUnavailable),
 		}
+		if failure.Pause != nil {
+			line["pause"] = describePause(failure.Pause)
+		}
+		return line
 	}
 	return object{"id": id, "error": "driver", "message": err.Error()}
 }
@@ -247,6 +251,9 @@ func (c *call) options() []ticketing.Option {
 	if c.Limit != nil {
 		options = append(options, ticketing.Semaphore(*c.Limit))
 	}
+	if c.Pool {
+		options = append(options, ticketing.Pool())
+	}
 	if c.Weight != nil {
 		options = append(options, ticketing.Weight(*c.Weight))
 	}
@@ -324,7 +331,19 @@ func describeState(state *ticketing.KeyState, err error) (object, error) {
 	return object{
 		"holders": holders, "in_use": state.InUse, "waiting": state.Waiting,
 		"blocked_by": orNull(state.BlockedBy, state.BlockedBy != ""),
+		"pause":      describePause(state.Pause), "pool_limit": orNull(state.PoolLimit, state.PoolLimit != 0),
 	}, nil
+}
+
+func describePause(p *ticketing.Pause) object {
+	if p == nil {
+		return nil
+	}
+	var until int64
+	if !p.Until.IsZero() {
+		until = p.Until.UnixMilli()
+	}
+	return object{"key": p.Key, "who": p.Who, "reason": p.Reason, "until_ms": until}
 }
 
 func orNull(value any, present bool) any {

@@ -26,11 +26,15 @@ const (
 	MaxMembersBytes = 2048 // the whole O reply
 	MaxStateBytes   = 32 << 10
 	MaxToken        = 1<<62 - 1
+
+	MaxExplanationBytes = 2048
 )
 
 const (
 	// SharedLimit is the limit of a reader.
 	SharedLimit = 65_535
+	// NoPool is the limit in the conflict reply to a request for a pool that does not exist.
+	NoPool = 65_535
 	// OwnerBit is set in every owner and in no fencing token.
 	OwnerBit = 1 << 63
 	// WeightsBit in the token of an inspection asks for weights. Without it, a weighted grant cannot be adopted.

@@ -31,6 +31,7 @@ type Banner struct {
 	ClusterID string // empty if the node has none
 
 	Complete   bool // the node supports every frame and option that this library needs
+	Explains   bool // the node knows pools and the frame Z
 	Leaderless bool // the node has known no serving leader for 2 s
 }
 
@@ -69,7 +70,7 @@ func ParseBanner(line string) (Banner, error) {
 	}
 	b.Domain.Standalone = has["s"] && b.Domain.Name != ""
 	b.Complete = has["x"] && has["w"] && has["r"] && has["i"] && has["m"] && has["f"] && has["c"]
-	b.Leaderless = has["o"]
+	b.Explains, b.Leaderless = has["p"], has["o"]
 	return b, nil
 }
 

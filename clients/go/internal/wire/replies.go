@@ -30,6 +30,7 @@ const (
 	Extended      Op = 'X'
 	NotHeld       Op = 'N'
 	Inspected     Op = 'S'
+	Explained     Op = 'Z'
 	Denied        Op = 'D'
 	Leader        Op = 'L'
 	Moved         Op = 'M'
@@ -55,6 +56,8 @@ type Reply struct {
 	Text     string // the key, the address or the reason
 	State    *State
 	Members  []string // client addresses
+
+	Explanation *Explanation
 }
 
 // State is the text of an S frame.
@@ -87,6 +90,8 @@ func layout(op Op) (header, text int) {
 		return 9, MaxKeyBytes
 	case Inspected:
 		return 9, MaxStateBytes
+	case Explained:
+		return 9, MaxExplanationBytes
 	case Leader, Moved:
 		return 1, MaxAddressBytes
 	case Members:
@@ -138,6 +143,9 @@ func (r *Reply) parse(integers []byte) error {
 		return require(len(r.Members) <= MaxMembers && !slices.ContainsFunc(r.Members, invalid), "an invalid list of members")
 	case Failed:
 		return require(r.Text != "", "no reason")
+	case Explained:
+		r.ID, r.Text, r.Explanation = be.Uint64(integers), "", parseExplanation(r.Text)
+		return require(r.Explanation != nil, "an invalid explanation")
 	case Granted, Permit, Weighted:
 		r.Token, r.ID = be.Uint64(integers), be.Uint64(integers[8:])
 		r.WaitedMS = be.Uint32(integers[len(integers)-4:])

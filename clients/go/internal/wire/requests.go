@@ -19,6 +19,7 @@ type Acquire struct {
 	First, Now  uint64 // microseconds on the client's elapsed clock
 	Keys        []string
 	OtherLimits bool
+	Pool        bool // use the limit of the pool with this name; Limit must then be MaxPermits
 	Holds       []uint64
 	Note        string
 }
@@ -64,6 +65,9 @@ func (a *Acquire) appendOptions(b []byte) []byte {
 	if a.Weight > 1 {
 		begin('c')
 		b = strconv.AppendUint(b, uint64(a.Weight), 10)
+	}
+	if a.Pool {
+		begin('p')
 	}
 	if a.Note != "" {
 		begin('n')
@@ -116,6 +120,9 @@ func AppendHello(b []byte, name string) []byte {
 
 // AppendReadsQueueFull appends the F frame, which asks a node to answer QueueFull where it would answer Timeout early.
 func AppendReadsQueueFull(b []byte) []byte { return append(b, 'F', '\n') }
+
+// AppendReadsExplanations appends the Z frame, which asks a node to explain its replies.
+func AppendReadsExplanations(b []byte) []byte { return append(b, 'Z', '\n') }
 
 // AppendMembers appends the O frame, which asks a node for the members' addresses, now and after each change.
 func AppendMembers(b []byte) []byte { return append(b, 'O', '\n') }
