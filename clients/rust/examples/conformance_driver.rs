@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use ticketing::{KeyState, KeyWatch, Term, Ticket, TicketBroker, TicketError, TlsMode};
+use ticketing::{KeyState, KeyWatch, Pause, Term, Ticket, TicketBroker, TicketError, TlsMode};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -133,7 +133,12 @@ fn shown(state: KeyState) -> Value {
                "weight": one.weight})
     });
     json!({"holders": holders.collect::<Value>(), "in_use": state.in_use, "waiting": state.waiting,
-           "blocked_by": state.blocked_by})
+           "blocked_by": state.blocked_by, "pause": state.pause.map(shown_pause), "pool_limit": state.pool_limit})
+}
+
+fn shown_pause(pause: Pause) -> Value {
+    let until = pause.until.and_then(|until| until.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    json!({"key": pause.key, "who": pause.who, "reason": pause.reason, "until_ms": until.as_millis() as u64})
 }
 
 impl Driver {
@@ -189,6 +194,7 @@ impl Driver {
             let keys: Vec<&str> = keys.iter().filter_map(Value::as_str).collect();
             let lock = match (keys.as_slice(), call["limit"].as_u64()) {
                 ([name], Some(limit)) => broker.semaphore(name, limit.try_into().unwrap_or(u32::MAX)),
+                ([name], None) if call["pool"] == true => broker.pool(name),
                 ([key], None) => broker.lock(key),
                 _ => broker.lock_all(keys),
             };

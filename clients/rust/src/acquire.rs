@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{MILLISECOND, Nanos, SECOND, less_drift};
+use crate::controls;
 use crate::core::call_limit::CallLimit;
 use crate::core::lease::LeaseState;
 use crate::core::requests::{Claim, Grant, Outcome};
@@ -16,7 +17,7 @@ use crate::core::{HANDOVER, RETRY_TIMEOUT, UNSENT_MAX};
 use crate::error::{CUT_SHORT, TicketError, outage, runtime_ended};
 use crate::events::Call;
 use crate::explain::explain;
-use crate::protocol::fields::{SHARED, escaped};
+use crate::protocol::fields::{NO_POOL, SHARED, escaped};
 use crate::shared::{Handle, ensure_granting, refused};
 use crate::ticket::Ticket;
 
@@ -99,8 +100,10 @@ impl Drop for PendingAcquire<'_> {
 pub(crate) async fn acquire(handle: &Arc<Handle>, args: AcquireArgs) -> Result<Ticket, TicketError> {
     let call = handle.call(&args.claim.keys, args.claim.weight).map(Call::asked);
     let outcome = request(handle, &args, false, &mut Overtime::default()).await;
+    let paused = outcome.as_ref().is_ok_and(Outcome::is_paused);
     match finish(handle, &args, outcome, call) {
         Ok(ticket) => Ok(ticket.with_upkeep(0)),
+        Err(error) if paused => Err(error),
         Err(error) => Err(explain(handle, &args.claim, error).await),
     }
 }
@@ -278,6 +281,7 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> Ticket
             ),
         },
         Outcome::Denied => TicketError::denied("acquire", &key),
+        Outcome::Explained(opcode, explanation) => controls::refusal(&args.claim, *opcode, explanation),
         Outcome::Refused(end) => refused(end),
         Outcome::Closed if state.lost_runtime => {
             let detail = runtime_ended(&format!("nothing was sent for '{key}'"));
@@ -286,6 +290,7 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> Ticket
         Outcome::Closed => TicketError::Closed { detail: format!("{CUT_SHORT}; nothing was sent for '{key}'") },
         // A first `acquire` gets `B` for a conflict, so its repeat reports the same error.
         Outcome::Conflict(_) if !args.claim.resumable => failure(args, &Outcome::Busy, state),
+        Outcome::Conflict(Some(NO_POOL)) if args.claim.pool => controls::no_pool(&key),
         Outcome::Conflict(limit) => {
             let name =
                 if args.claim.keys == args.claim.key { format!("'{key}'") } else { format!("one of '{key}'") };
@@ -299,6 +304,11 @@ fn failure(args: &AcquireArgs, outcome: &Outcome, state: &BrokerState) -> Ticket
             };
             TicketError::Conflict { detail: format!("{name} is in use {problem}, or another name") }
         }
+        Outcome::Unsupported if args.claim.pool => TicketError::Unsupported {
+            detail: format!(
+                "cannot acquire '{key}': pools need a finished upgrade; an operator runs `ticketing finish-upgrade`"
+            ),
+        },
         Outcome::Unsupported if args.claim.weight > 1 => TicketError::Unsupported {
             detail: format!(
                 "cannot acquire '{key}': weights need a finished upgrade to 2.0: upgrade every node, then run \

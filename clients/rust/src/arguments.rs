@@ -94,6 +94,11 @@ pub(crate) fn semaphore(name: &str, limit: u32) -> Result<Claim, TicketError> {
     }
 }
 
+/// A semaphore whose limit the cluster knows.
+pub(crate) fn pool(name: &str) -> Result<Claim, TicketError> {
+    Ok(Claim { limit: PERMITS_MAX, pool: true, ..key(name)?.into() })
+}
+
 /// Applies the options of a [`Lock`](crate::Lock), each of which suits only one kind of request.
 pub(crate) fn with_options(claim: Claim, shared: bool, other_limits: bool) -> Result<Claim, TicketError> {
     if shared && claim.needs_scheduling() {
@@ -111,6 +116,7 @@ pub(crate) fn with_weight(claim: Claim, weight: Option<u32>) -> Result<Claim, Ti
     let range = match (u16::try_from(given), claim.permits()) {
         (_, 0) => "absent for a lock, a key set or a reader; only a semaphore has permits".to_owned(),
         (Ok(weight), limit) if (1..=limit).contains(&weight) => return Ok(Claim { weight, ..claim }),
+        _ if claim.pool => "1 to the pool's limit".to_owned(),
         (_, limit) => format!("1 to the limit, {limit}"),
     };
     Err(invalid("weight", given.to_string(), range))

@@ -143,9 +143,20 @@ impl TicketBroker {
 
     /// Like [`lock`](Self::lock), for one of `limit` permits (1 to 10,000), or for several with [`Lock::weight`].
     /// [`Ticket::slots`] identifies them.
+    ///
+    /// If an operator has made the name a [pool](Self::pool), the request gets only slots below its own `limit`.
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, limit: u32) -> Lock {
         Lock::new(self.handle.clone(), arguments::semaphore(name.as_ref(), limit))
+    }
+
+    /// Like [`semaphore`](Self::semaphore), with the limit that an operator has set with `ticketing pool set`.
+    ///
+    /// The request fails with `Conflict` if there is no such pool, with `Busy` if the pool has fewer permits in service
+    /// than the request's [weight](Lock::weight), and with `Unsupported` until the cluster's upgrade to 3.0 is finished.
+    #[track_caller]
+    pub fn pool(&self, name: impl AsRef<str>) -> Lock {
+        Lock::new(self.handle.clone(), arguments::pool(name.as_ref()))
     }
 
     /// Describes a scheduled job that runs on only one of several hosts. See [`Once::run`] for results and errors.

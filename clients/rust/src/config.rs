@@ -161,8 +161,13 @@ impl Source {
             ("", name) => {
                 let path = folder.join(name);
                 let failed = |problem| format!("token_file '{}': {problem}", path.display());
-                let token = self.read_text(&path).map_err(failed)?.trim_end_matches('\n').to_owned();
-                Some(token).filter(|token| !token.is_empty()).ok_or_else(|| failed("it is empty".to_owned()))?
+                let token = without_comments(&self.read_text(&path).map_err(failed)?);
+                if token.is_empty() {
+                    return Err(failed(
+                        "it is empty, or has only comments; write the client token to it".to_owned(),
+                    ));
+                }
+                token
             }
             _ => return Err("token_file cannot be combined with token; remove one of them".to_owned()),
         };
@@ -195,6 +200,13 @@ impl Source {
             .map_err(|_| "it is not UTF-8 text; save it as UTF-8, not as UTF-16 or ANSI")?;
         Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
     }
+}
+
+/// Removes the blank lines and the comment lines from a file of secrets.
+fn without_comments(text: &str) -> String {
+    let counts =
+        |line: &&str| line.chars().find(|char| !address::is_padding(*char)).is_some_and(|first| first != '#');
+    text.lines().filter(counts).collect::<Vec<_>>().join("\n")
 }
 
 /// The error's own text quotes the line, which may hold the client token.
@@ -249,7 +261,7 @@ mod tests {
                 "ticketing-cluster/client.toml",
                 "\u{feff}addrs = ['cluster']\r\ntoken_file = 't'\r\ntls = 'insecure-skip-verify'\r\n",
             ),
-            ("ticketing-cluster/t", "secret\r\n"),
+            ("ticketing-cluster/t", "\u{feff}# shop\r\n\r\nsecret\r\n  # old\r\n"),
             ("other/client.toml", "addrs = 'other'"),
         ];
         let found = read("found", &files, &[]).unwrap();
@@ -328,6 +340,8 @@ mod tests {
             let error = read("invalid", &[(FILE, content)], &[]).err().unwrap();
             assert!(error.contains(problem) && error.contains(FILE) && !error.contains("s3cret"), "{error}");
         }
+        let comments = [(FILE, "addrs = 'a'\ntoken_file = 't'"), ("t", "\u{feff}# shop\n\n\t# old\n")];
+        assert!(read("comments", &comments, &[]).err().unwrap().contains("only comments"));
         assert!(read("missing", &[], &[]).err().unwrap().contains("looked for"));
         let error = read("variable", &[(FILE, "addrs = 'a'")], &[("TICKETING_ADDRS", "a:0")]).err().unwrap();
         assert!(!error.contains(FILE), "{error}");

@@ -20,7 +20,8 @@ pub(crate) const CUT_SHORT: &str = "the broker's shutdown ended the wait";
 pub enum TicketErrorKind {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free.
     Timeout,
-    /// Not acquired: a quota or limit was reached, the broker is overloaded, or the cluster's clocks disagree.
+    /// Not acquired: a quota or limit was reached, the key is paused, the broker is overloaded, or the cluster's clocks
+    /// disagree.
     Busy,
     /// The request got no reply. A grant may exist until it is cancelled or its lease expires.
     Indeterminate,
@@ -38,11 +39,12 @@ pub enum TicketErrorKind {
     NotConnected,
     /// Not sent: the broker was closed.
     Closed,
-    /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
+    /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore, or there is
+    /// no such pool.
     Conflict,
-    /// The nodes are too old for this library, or a [weight](crate::Lock::weight) needs a finished upgrade.
+    /// The nodes are too old for this library, or a weight or a pool needs a finished upgrade.
     Unsupported,
-    /// A key is outside the client token's prefixes. The request had no effect.
+    /// A key is outside the client token's prefixes, or a weight is above its quota. The request had no effect.
     Denied,
     /// Not adopted: the grant has ended.
     LeaseLost,
@@ -83,7 +85,7 @@ impl std::fmt::Display for TicketErrorKind {
 #[non_exhaustive]
 pub enum TicketError {
     /// Not acquired: the wait ran out, or it was 0 and the key was not free. Someone else holds the key, unless the
-    /// error [is unavailable](Self::is_unavailable).
+    /// error [is unavailable](Self::is_unavailable) or an operator has [paused](crate::Pause) the key.
     ///
     /// A call that [`max_waiting`](crate::Lock::max_waiting) or the leader refuses to queue gets this variant at once.
     /// Its key may be free.
@@ -94,6 +96,9 @@ pub enum TicketError {
     },
     /// Not acquired: the client token is at its quota, the server is at a limit, its clocks disagree, or this
     /// broker has been overloaded for seconds or has 100,000 unsent acquires. The broker does not retry.
+    ///
+    /// A single attempt on a [paused](crate::Pause) key gets this variant too, and so does a request whose pool has too
+    /// few permits in service.
     #[error("{detail}")]
     Busy {
         /// A one-line description.
@@ -152,19 +157,22 @@ pub enum TicketError {
         /// A one-line description.
         detail: String,
     },
-    /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore.
+    /// Not acquired: the name is in use with another semaphore limit, or as a lock instead of a semaphore, or there is
+    /// no such [pool](crate::TicketBroker::pool).
     #[error("{detail}")]
     Conflict {
         /// A one-line description.
         detail: String,
     },
-    /// The nodes are too old for this library, or a [weight](crate::Lock::weight) needs a finished upgrade.
+    /// The nodes are too old for this library, or a [weight](crate::Lock::weight) or a
+    /// [pool](crate::TicketBroker::pool) needs a finished upgrade.
     #[error("{detail}")]
     Unsupported {
         /// A one-line description.
         detail: String,
     },
-    /// A key is outside the client token's prefixes. The request had no effect, and retrying does not help.
+    /// A key is outside the client token's prefixes, or a weight is above its quota. The request had no effect, and
+    /// retrying does not help.
     #[error("{detail}")]
     Denied {
         /// A one-line description.
@@ -251,7 +259,7 @@ impl TicketError {
 
     /// `keys` must be escaped.
     pub(crate) fn denied(operation: &str, keys: &str) -> Self {
-        let cause = "the client token is limited to other keys; `ticketing token list` shows its prefixes";
+        let cause = "the client token is limited to other keys; ask the cluster's operator which keys it may use";
         Self::Denied { detail: format!("cannot {operation} '{keys}': {cause}") }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::timeout;
+use crate::controls;
 use crate::core::inspections::Answer;
 use crate::core::requests::Claim;
 use crate::error::TicketError;
@@ -29,9 +30,15 @@ pub(crate) async fn explain(handle: &Handle, claim: &Claim, mut error: TicketErr
     };
     timeout(EXPLAIN + Duration::from_nanos(handle.with(|core| core.pool.round_trip())), all_answered).await;
     let states = inspections.iter().filter_map(|one| match one.answer.get() {
-        Some(Answer::State(state)) if !state.holders.is_empty() || state.blocked_by.is_some() => Some(state),
+        Some(Answer::State(state)) => Some(state),
         _ => None,
     });
+    // The wait may have ended before the leader's reply, which would have named the pause.
+    let waited = claim.deadline > claim.since;
+    if let Some(pause) = states.clone().find_map(|state| state.pause.as_ref()).filter(|_| waited) {
+        return controls::paused_wait(pause);
+    }
+    let states = states.filter(|state| !state.holders.is_empty() || state.blocked_by.is_some());
     if let Some(state) = states.min_by_key(|state| state.holders.is_empty()) {
         let subject = if state.key == keys { "it".to_owned() } else { quoted(&state.key) };
         *detail += &format!("; {subject} is {}", describe(state, claim.weight));
@@ -50,7 +57,7 @@ fn describe(state: &KeyState, weight: u16) -> String {
     let note = if holder.note.is_empty() { String::new() } else { format!(", note {}", quoted(&holder.note)) };
     let others =
         if state.holder_count > 1 { format!(" and {} more", state.holder_count - 1) } else { String::new() };
-    let permits = match holder.limit {
+    let permits = match state.pool_limit.or(holder.limit) {
         Some(limit) if weight > 1 || state.in_use != state.holder_count => {
             format!("; {} of {limit} permits are in use, and this call needs {weight}", state.in_use)
         }

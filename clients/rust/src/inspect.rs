@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::arguments;
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND, timeout};
+use crate::controls;
 use crate::core::RETRY_TIMEOUT;
 use crate::core::inspections::{Answer, Inspection};
 use crate::core::lease::LeaseState;
@@ -50,7 +51,8 @@ impl KeyWatch {
 
     /// Returns the current state at the first call. Later calls wait, through any outage, until the holders change.
     ///
-    /// A slow caller skips to the newest state. Dropping the future loses no change.
+    /// A slow caller skips to the newest state. Dropping the future loses no change. A pause or a new limit of a pool is
+    /// no change of the holders, so it shows only with the next one.
     ///
     /// # Errors
     ///
@@ -150,7 +152,8 @@ async fn ask_leader(
         match open.answer.get() {
             None => {}
             Some(Answer::State(state)) => return Ok(state.clone()),
-            Some(Answer::Denied) => return Err(TicketError::denied("inspect", &escaped(key.as_bytes()))),
+            Some(Answer::Denied(None)) => return Err(TicketError::denied("inspect", &escaped(key.as_bytes()))),
+            Some(Answer::Denied(Some(scope))) => return Err(controls::out_of_scope("inspect", key, scope)),
             Some(Answer::Busy) => {
                 let detail = failed("too many inspections and watches are in progress; retry later");
                 return Err(TicketError::Busy { detail });

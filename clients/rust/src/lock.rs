@@ -29,8 +29,8 @@ use crate::waiting::Waiting;
 pub(crate) const DEFAULT_TIME: Duration = Duration::from_secs(30);
 const NESTED_HINT: &str = "release that ticket first, or pass a reference to it";
 
-/// A request built by [`lock`](crate::TicketBroker::lock), [`lock_all`](crate::TicketBroker::lock_all) or
-/// [`semaphore`](crate::TicketBroker::semaphore). Await it to get a [`Ticket`].
+/// A request built by [`lock`](crate::TicketBroker::lock), [`lock_all`](crate::TicketBroker::lock_all),
+/// [`semaphore`](crate::TicketBroker::semaphore) or [`pool`](crate::TicketBroker::pool). Await it to get a [`Ticket`].
 ///
 /// It keeps its queue position when the leader changes. Dropping the future cancels the request. The errors are
 /// those of [`acquire`](crate::TicketBroker::acquire), plus `Conflict`. `Indeterminate` occurs
@@ -145,13 +145,14 @@ impl Lock {
         Self { shared, ..self }
     }
 
-    /// Asks for this many permits of a [`semaphore`](crate::TicketBroker::semaphore), up to its limit. The default is 1.
+    /// Asks for this many permits of a [`semaphore`](crate::TicketBroker::semaphore) or a
+    /// [`pool`](crate::TicketBroker::pool), up to its limit. The default is 1.
     ///
     /// The request gets all of them or none, under one lease and one fencing token, and later requests wait behind it.
     /// [`Ticket::slots`] says which permits it got.
     ///
     /// The request fails with `InvalidInput` for 0, above the limit, or for a lock. Above 1, it fails with `Unsupported`
-    /// until the cluster's upgrade to 2.0 is finished.
+    /// until the cluster's upgrade to 2.0 is finished. It fails with `Denied` above the client token's quota.
     pub fn weight(self, weight: u32) -> Self {
         Self { weight: Some(weight), ..self }
     }
@@ -204,10 +205,12 @@ impl Lock {
             }
         };
         let outcome = request_until_deadline(handle, &args).await;
+        let paused = outcome.as_ref().is_ok_and(Outcome::is_paused);
         let result = finish(handle, &args, outcome, call);
         drop(waiting);
         let mut ticket = match result {
             Ok(ticket) => ticket,
+            Err(error) if paused => return Err(error),
             Err(mut error) => {
                 // The earlier ticket may have ended during the wait.
                 let nested = nested.and_then(|_| handle.holdings().nested(&args.claim, handle.now()));
@@ -251,7 +254,7 @@ async fn request_until_deadline(handle: &Handle, args: &AcquireArgs) -> Result<O
     loop {
         let wait_end = deadline.min(handle.now() + WAIT_MAX * SECOND);
         match request(handle, args, repeat, &mut overtime).await? {
-            Outcome::Timeout if wait_end < deadline && handle.now() < deadline => {}
+            outcome if outcome.is_timeout() && wait_end < deadline && handle.now() < deadline => {}
             Outcome::Interrupted { owner, domain } => {
                 let limit = overtime.limit(handle, args);
                 if let Err(outcome) = confirm_cancel(handle, args, owner, domain, limit).await {

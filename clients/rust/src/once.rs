@@ -1,7 +1,8 @@
 //! `Once`: runs a scheduled job on one of several hosts.
 //!
 //! Invariants: a call runs its work only if it got the marker in the first half of its hold, and nothing releases that
-//! marker before the hold ends. A call sends a try only when its earlier tries are known to hold nothing.
+//! marker before the hold ends, unless a pause has kept the call from running its work. A call sends a try only when its
+//! earlier tries are known to hold nothing.
 
 use std::fmt;
 use std::panic::Location;
@@ -13,7 +14,9 @@ use tokio::sync::oneshot;
 use crate::acquire::{AcquireArgs, Overtime, finish, into_grant, request};
 use crate::arguments;
 use crate::clock::{MILLISECOND, Nanos, SECOND, nanos, timeout};
-use crate::core::requests::{Claim, Outcome, Retry};
+use crate::core::RETRY_TIMEOUT;
+use crate::core::requests::{Claim, Grant, Outcome, Retry};
+use crate::core::types::Key;
 use crate::error::{TicketError, TicketErrorKind};
 use crate::events::Call;
 use crate::holdings::Site;
@@ -69,7 +72,8 @@ impl Once {
     /// After an error, the work has not run. An outage can look like a skip only if the leader's clock runs at the
     /// wrong rate. Otherwise the call asks again for half of the hold, and then fails with an error that
     /// [is unavailable](TicketError::is_unavailable). It repeats `Busy` likewise. `InvalidInput` for the key, hold or
-    /// lease, and `Auth`, `Denied`, `Conflict` and `Closed`, come at once.
+    /// lease, and `Auth`, `Denied`, `Conflict` and `Closed`, come at once. So does `Busy` for a key that an operator
+    /// has [paused](crate::Pause).
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Ticket) -> T) -> Result<Option<T>, TicketError> {
         let Some(ticket) = self.take().await? else { return Ok(None) };
         let result = work(&ticket).await;
@@ -89,33 +93,56 @@ impl Once {
         tokio::runtime::Handle::try_current().map_err(|_| arguments::no_runtime())?;
         let (marker, start) = (marker_of(key)?, handle.now());
         let tries = Tries { handle, deadline: start + hold / 2 };
-        if tries.insist(|| tries.marker(&marker, start + hold)).await?.is_none() {
-            if handle.with(|core| core.first_marker_warning(&marker, start)) {
+        let taken = match tries.insist(|| tries.marker(&marker, key, start + hold)).await? {
+            Decision::Granted(grant) => grant,
+            Decision::Paused(error) => return Err(error),
+            Decision::Held => {
+                if handle.with(|core| core.first_marker_warning(&marker, start)) {
+                    let message = format!(
+                        "skipped '{}', because this broker still holds the marker of its earlier call; make the hold \
+                         shorter than the schedule's interval",
+                        escaped(key.as_bytes())
+                    );
+                    warn_of_hidden_error(module_path!(), message);
+                }
+                return Ok(None);
+            }
+        };
+        let mut ticket = match tries.insist(|| tries.job(key, lease)).await? {
+            Decision::Granted(ticket) => ticket,
+            Decision::Paused(error) => {
+                tries.give_back(&marker, taken, start + hold).await;
+                return Err(error);
+            }
+            Decision::Held => {
                 let message = format!(
-                    "skipped '{}', because this broker still holds the marker of its earlier call; make the hold \
-                     shorter than the schedule's interval",
+                    "no host runs '{}' this time, because the previous run still holds its key; if that run hangs, \
+                     find it with `ticketing locks show` and stop it",
                     escaped(key.as_bytes())
                 );
                 warn_of_hidden_error(module_path!(), message);
+                return Ok(None);
             }
-            return Ok(None);
-        }
-        let Some(mut ticket) = tries.insist(|| tries.job(key, lease)).await? else {
-            let message = format!(
-                "no host runs '{}' this time, because the previous run still holds its key; if that run hangs, find \
-                 it with `ticketing locks show` and stop it",
-                escaped(key.as_bytes())
-            );
-            warn_of_hidden_error(module_path!(), message);
-            return Ok(None);
         };
         ticket.add_to_holdings(key.into(), self.site);
         Ok(Some(ticket.with_upkeep(nanos(self.extend_for))))
     }
 }
 
-/// The result of one try, and the request that frees a grant which it may have left behind.
-type Tried<T> = (Result<T, TicketError>, Option<Retry>);
+/// The result of one try.
+struct Tried<T> {
+    result: Result<T, TicketError>,
+    /// The request that frees a grant which the try may have left behind.
+    cleanup: Option<Retry>,
+    paused: bool,
+}
+
+/// What a leader has decided about a key.
+enum Decision<T> {
+    Granted(T),
+    Held,
+    Paused(TicketError),
+}
 
 /// The tries of one call.
 struct Tries<'a> {
@@ -124,15 +151,16 @@ struct Tries<'a> {
 }
 
 impl Tries<'_> {
-    /// Repeats a try until a leader decides. Returns `None` if the key is held.
+    /// Repeats a try until a leader decides.
     async fn insist<T, F: Future<Output = Tried<T>>>(
         &self,
         one: impl Fn() -> F,
-    ) -> Result<Option<T>, TicketError> {
+    ) -> Result<Decision<T>, TicketError> {
         loop {
             let (error, cleanup) = match one().await {
-                (Ok(granted), _) => return Ok(Some(granted)),
-                (Err(error), cleanup) => (error, cleanup),
+                Tried { result: Ok(granted), .. } => return Ok(Decision::Granted(granted)),
+                Tried { result: Err(error), paused: true, .. } => return Ok(Decision::Paused(error)),
+                Tried { result: Err(error), cleanup, .. } => (error, cleanup),
             };
             let may_repeat = match (error.kind(), cleanup) {
                 (_, Some(cleanup)) => self.confirm(cleanup).await,
@@ -143,7 +171,7 @@ impl Tries<'_> {
                 {
                     true
                 }
-                (TicketErrorKind::Timeout, None) => return Ok(None),
+                (TicketErrorKind::Timeout, None) => return Ok(Decision::Held),
                 _ => return Err(error),
             };
             let pause = PAUSE.min(self.deadline.saturating_sub(self.handle.now()));
@@ -183,19 +211,23 @@ impl Tries<'_> {
             }
             _ => None,
         };
-        (args, (outcome, cleanup))
+        let paused = outcome.as_ref().is_ok_and(Outcome::is_paused);
+        (args, Tried { result: outcome, cleanup, paused })
     }
 
-    async fn marker(&self, key: &str, end: Nanos) -> Tried<()> {
+    async fn marker(&self, key: &str, job: &str, end: Nanos) -> Tried<Grant> {
         let handle = self.handle;
         // The extra second lets the release arrive before the expiry.
         let lease = (end.saturating_sub(handle.now()).div_ceil(SECOND) + 1).min(LEASE_MAX) as u16;
-        let (args, (outcome, cleanup)) = self.ask(key, lease).await;
+        let (args, Tried { result: mut outcome, cleanup, paused }) = self.ask(key, lease).await;
+        if let Ok(Outcome::Explained(_, explanation)) = &mut outcome {
+            job.clone_into(&mut explanation.key);
+        }
         let result = into_grant(handle, &args, outcome).and_then(|grant| {
             let now = handle.now();
             if grant.read <= self.deadline {
-                handle.with(|core| core.keep_marker(key.into(), grant, end, now));
-                return Ok(());
+                handle.with(|core| core.keep_marker(key.into(), grant.clone(), end, now));
+                return Ok(grant);
             }
             handle.with(|core| core.compensate(grant.token, key.into(), grant.domain, lease, now));
             Err(TicketError::unavailable(format!(
@@ -204,13 +236,26 @@ impl Tries<'_> {
                 escaped(key.as_bytes())
             )))
         });
-        (result, cleanup)
+        Tried { result, cleanup, paused }
+    }
+
+    /// Frees the marker, so that no other host skips a run that nobody has made. It waits for the leader's reply,
+    /// because the program may exit next.
+    async fn give_back(&self, marker: &str, grant: Grant, end: Nanos) {
+        let (marker, now) = (Key::from(marker), self.handle.now());
+        let release = self.handle.with(|core| {
+            core.free_marker(marker.clone(), grant, end, now);
+            core.dispatcher.retries.watch_releases(&marker)
+        });
+        if let Some(release) = release {
+            self.handle.confirmed(release, Duration::from_nanos(RETRY_TIMEOUT)).await;
+        }
     }
 
     async fn job(&self, key: &str, lease: u16) -> Tried<Ticket> {
         let call = self.handle.call(key, 1).map(Call::asked);
-        let (args, (outcome, cleanup)) = self.ask(key, lease).await;
-        (finish(self.handle, &args, outcome, call), cleanup)
+        let (args, Tried { result: outcome, cleanup, paused }) = self.ask(key, lease).await;
+        Tried { result: finish(self.handle, &args, outcome, call), cleanup, paused }
     }
 }
 

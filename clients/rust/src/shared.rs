@@ -277,7 +277,7 @@ pub(crate) fn refused(end: &CloseReason) -> TicketError {
         }
         CloseKind::Auth => TicketError::Auth { detail: end.detail.clone() },
         CloseKind::TooOld => TicketError::Unsupported { detail },
-        CloseKind::Foreign => TicketError::Protocol { detail },
+        CloseKind::OtherCluster | CloseKind::Foreign => TicketError::Protocol { detail },
         CloseKind::Protocol => TicketError::Protocol { detail: hinted },
         CloseKind::Tls | CloseKind::Io | CloseKind::Handover | CloseKind::Closed | CloseKind::Redial => {
             TicketError::Io { detail: hinted }

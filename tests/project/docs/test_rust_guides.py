@@ -122,7 +122,7 @@ def test_the_helper_starts_its_own_nodes_and_leaves_nothing(run_example, tmp_pat
     output = run_example(
         PATH=Path(sys.executable).parent, TMPDIR=tmp_path, TICKETING_TOKEN="of-a-real-cluster"
     )
-    assert "ok. 4 passed" in output, output
+    assert "ok. 6 passed" in output, output
     assert list(tmp_path.iterdir()) == []
 
 
@@ -130,7 +130,7 @@ def test_the_helper_uses_a_running_node_without_the_command(run_example, tmp_pat
     with DevCluster(1) as cluster:
         cluster.wait_for(cluster.view, "the node", 120)
         output = run_example(PATH=tmp_path, TICKETING_TEST_CONFIG=cluster.config, TICKETING_TOKEN="other")
-    assert "ok. 4 passed" in output, output
+    assert "ok. 6 passed" in output, output
 
 
 def test_the_helper_says_what_is_missing(run_example, tmp_path):

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 use super::types::Key;
+use crate::protocol::explanation::{Cause, Explained, Explanation};
 use crate::protocol::key_state::KeyState;
 
 /// The server allows fewer, but it may have stopped answering.
@@ -17,8 +18,8 @@ pub(crate) enum Answer {
     State(KeyState),
     /// `B`, or too many open requests.
     Busy,
-    /// `D`
-    Denied,
+    /// `D`, with the client token's prefixes if the leader has listed them.
+    Denied(Option<Explanation>),
     /// `V`
     NotLeading,
 }
@@ -41,7 +42,7 @@ impl Inspection {
 }
 
 #[derive(Default)]
-pub(crate) struct Inspections(HashMap<u64, (Key, Arc<Inspection>)>);
+pub(crate) struct Inspections(HashMap<u64, (Key, Arc<Inspection>, Explained)>);
 
 impl Inspections {
     /// Returns false, and answers `Busy`, if too many are open.
@@ -50,7 +51,7 @@ impl Inspections {
             inspection.answer.set(Answer::Busy).ok();
             return false;
         }
-        self.0.insert(id, (key, inspection.clone()));
+        self.0.insert(id, (key, inspection.clone(), Explained::default()));
         true
     }
 
@@ -58,9 +59,22 @@ impl Inspections {
         self.0.contains_key(&id)
     }
 
+    /// The explanations of an open request's next reply.
+    pub(super) fn explained(&mut self, id: u64) -> Option<&mut Explained> {
+        self.0.get_mut(&id).map(|(_, _, explained)| explained)
+    }
+
     /// Stores an answer and returns the signal for its callers, or `None` if it matches no request.
-    pub(super) fn answer(&mut self, id: u64, key: &[u8], answer: Answer) -> Option<Arc<Notify>> {
-        let (_, inspection) = self.0.remove(&id).filter(|(asked, _)| asked.as_bytes() == key)?;
+    pub(super) fn answer(&mut self, id: u64, key: &[u8], mut answer: Answer) -> Option<Arc<Notify>> {
+        let (_, inspection, mut explained) = self.0.remove(&id).filter(|(asked, ..)| asked.as_bytes() == key)?;
+        match &mut answer {
+            Answer::State(state) => {
+                state.pause = explained.take(Cause::Paused).map(|paused| paused.to_pause());
+                state.pool_limit = explained.take(Cause::Pool).and_then(|pool| pool.number.try_into().ok());
+            }
+            Answer::Denied(scope) => *scope = explained.take(Cause::OutOfScope),
+            Answer::Busy | Answer::NotLeading => {}
+        }
         inspection.answer.set(answer).ok();
         Some(inspection.answered.clone())
     }

@@ -34,6 +34,19 @@ impl Markers {
         }
     }
 
+    /// Drops the planned release of a marker that its call releases itself.
+    pub(super) fn forget(&mut self, token: u64, end: Nanos) {
+        if let Some((key, _)) = self.pending.remove(&(end, token)) {
+            self.forget_grant(&key, token);
+        }
+    }
+
+    fn forget_grant(&mut self, key: &str, token: u64) {
+        if self.latest.get(key).is_some_and(|&(latest, _)| latest == token) {
+            self.latest.remove(key);
+        }
+    }
+
     pub(super) fn first_warning(&mut self, key: &str, start: Nanos) -> bool {
         self.latest.get(key).is_some_and(|&(_, granted)| start >= granted + SAME_RUN)
             && self.warned.len() < WARNED_MAX
@@ -47,9 +60,7 @@ impl Markers {
                 return env.effects.wake_by(end);
             }
             let (key, domain) = first.remove();
-            if self.latest.get(&key).is_some_and(|&(latest, _)| latest == token) {
-                self.latest.remove(&key);
-            }
+            self.forget_grant(&key, token);
             let release = Retry::release(token, key.clone(), domain, env.now + RETRY_TIMEOUT);
             retries.submit(env, Retry { frees: Some(key), optional: true, ..release });
         }

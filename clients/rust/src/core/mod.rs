@@ -53,7 +53,7 @@ pub(crate) use self::requests::{RETRY_TIMEOUT, expires_by};
 use self::session::{Event, Item, Session};
 use self::types::{CloseReason, ConnectionId, DomainName, Key, RequestId, RetryId, SessionId};
 use crate::clock::{NEVER, Nanos, SECOND};
-use crate::protocol::fields::{OWNER_TOP_BIT, READS_WEIGHTS};
+use crate::protocol::fields::{LEASE_MAX, OWNER_TOP_BIT, READS_WEIGHTS};
 use crate::protocol::frames;
 use crate::random::Random;
 
@@ -261,6 +261,12 @@ impl Core {
     /// Releases a marker at `end`, unless the broker closes first.
     pub(crate) fn keep_marker(&mut self, key: Key, grant: Grant, end: Nanos, now: Nanos) {
         self.step(now, |dispatcher, env| dispatcher.markers.keep(env, key, grant, end));
+    }
+
+    /// Releases a marker before `end`, because its call will not run the job. Closing waits for this release.
+    pub(crate) fn free_marker(&mut self, key: Key, grant: Grant, end: Nanos, now: Nanos) {
+        self.dispatcher.markers.forget(grant.token, end);
+        self.compensate(grant.token, key, grant.domain, LEASE_MAX as u16, now);
     }
 
     /// Returns true, once for each key, if this broker holds the marker for an earlier run than the one at `start`.

@@ -369,13 +369,17 @@ impl Pool {
     /// A node that is down therefore does not hide a wrong token, and one outdated node does not fail waiting calls.
     fn update_refusal(&mut self) {
         let configured = || self.configured();
-        let reasons = || configured().filter_map(|one| one.refusal.as_ref());
+        // A retired address may have been reused, and the members are dialled next.
+        let reused =
+            |reason: &CloseReason| reason.kind == CloseKind::OtherCluster && !self.identity.members.is_empty();
+        let reasons = || configured().filter_map(|one| one.refusal.as_ref()).filter(|reason| !reused(reason));
+        let none_reused = !configured().any(|one| one.refusal.as_ref().is_some_and(reused));
         let (total, rejections) =
             (configured().count(), reasons().filter(|one| one.kind == CloseKind::Auth).count());
         let all_failed = configured().all(|one| one.refusal.is_some() || (one.attempted && one.failures > 0));
         // Nodes with expired certificates still vote, so an address that has not failed yet may lead.
         let permanent = reasons().filter(|one| all_failed || !one.expired).count();
-        let refused = (2 * permanent > total || (2 * rejections == total && all_failed))
+        let refused = (2 * permanent > total || (2 * rejections == total && all_failed && none_reused))
             && !self.sessions.values().any(|session| session.open);
         self.refusal = reasons().min_by_key(|reason| reason.kind != CloseKind::Auth).filter(|_| refused).cloned();
         if self.refusal.is_some() {
@@ -658,7 +662,7 @@ impl Pool {
         let Some(problem) = self.identity.node_problem(session.cluster_id(), latest_token, connected) else {
             return false;
         };
-        self.fail_dial(id, CloseKind::Foreign, &problem);
+        self.fail_dial(id, CloseKind::OtherCluster, &problem);
         true
     }
 

@@ -9,7 +9,9 @@ use super::call_limit::CallLimit;
 use super::lease::LeaseState;
 use super::types::{CloseReason, DomainName, Key, Response, SessionId};
 use crate::clock::{MILLISECOND, NEVER, Nanos, SECOND};
+use crate::protocol::explanation::{Cause, Explanation};
 use crate::protocol::fields::SHARED;
+use crate::protocol::frames::TIMEOUT;
 use crate::protocol::slots::Slots;
 
 /// How long an election can keep a key locked after its lease expires.
@@ -37,6 +39,8 @@ pub(crate) struct Claim {
     pub(crate) keys: Key,
     /// The semaphore's limit, `SHARED` for a reader, or 0 for a lock.
     pub(crate) limit: u16,
+    /// Use the limit of the pool with this name. `limit` is then `PERMITS_MAX`, which no message may show.
+    pub(crate) pool: bool,
     /// The number of permits, and 1 for any kind of lock.
     pub(crate) weight: u16,
     /// Queue although the semaphore is in use with another limit.
@@ -80,6 +84,7 @@ impl From<&str> for Claim {
             keys: key.clone(),
             key,
             limit: 0,
+            pool: false,
             weight: 1,
             other_limits: false,
             holds: Vec::new(),
@@ -117,6 +122,8 @@ pub(crate) enum Outcome {
     Busy,
     /// `B` from a node that then failed a leader check.
     BusyInOutage,
+    /// `T`, `B` or `D`, after a `Z` whose cause fits this opcode.
+    Explained(u8, Box<Explanation>),
     /// `F`
     QueueFull,
     /// Not sent: calls have arrived faster than the leader reads them for seconds.
@@ -144,6 +151,18 @@ pub(crate) enum Outcome {
     Refused(CloseReason),
     /// The broker was closed before anything was sent.
     Closed,
+}
+
+impl Outcome {
+    /// Whether an operator's pause has refused the request, or has outlasted its wait.
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(self, Self::Explained(_, explanation) if explanation.cause == Cause::Paused)
+    }
+
+    /// Whether the wait of this request has run out.
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Timeout | Self::Explained(TIMEOUT, _))
+    }
 }
 
 /// The progress of an acquire. A `Queued` request is provably unsent.

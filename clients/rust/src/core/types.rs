@@ -69,7 +69,9 @@ pub(crate) enum CloseKind {
     Protocol,
     /// The node lacks a feature that this library needs.
     TooOld,
-    /// The server belongs to a cluster or a domain that this client must not follow. The detail says what to do.
+    /// The server has another cluster ID. The detail says what to do.
+    OtherCluster,
+    /// The server belongs to a domain that this client must not follow. The detail says what to do.
     Foreign,
     /// Certificate verification failed.
     Tls,
@@ -86,6 +88,6 @@ pub(crate) enum CloseKind {
 impl CloseKind {
     /// Whether another attempt cannot help.
     pub(crate) fn is_permanent(self) -> bool {
-        matches!(self, Self::Auth | Self::Protocol | Self::TooOld | Self::Foreign | Self::Tls)
+        matches!(self, Self::Auth | Self::Protocol | Self::TooOld | Self::OtherCluster | Self::Foreign | Self::Tls)
     }
 }

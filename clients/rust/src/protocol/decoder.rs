@@ -3,13 +3,14 @@
 //! Any input yields replies and at most one error, after which decoding stops. The result does not depend on how
 //! the input is split. The decoder buffers at most one partial frame plus the latest input.
 
+use super::explanation::{self, Explanation};
 use super::fields::{
-    ADDRESS_BYTES_MAX, KEY_LINE_MAX, MASK_DIGITS_MAX, MEMBERS_LINE_MAX, MEMBERS_MAX, REASON_BYTES_MAX,
-    STATE_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
+    ADDRESS_BYTES_MAX, EXPLANATION_BYTES_MAX, KEY_LINE_MAX, MASK_DIGITS_MAX, MEMBERS_LINE_MAX, MEMBERS_MAX,
+    REASON_BYTES_MAX, STATE_BYTES_MAX, TOKEN_END, address_problem, escaped, key_problem,
 };
 use super::frames::{
-    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXTENDED, GRANTED, LEADER, MEMBERS, MOVED, NEWLINE, NOT_HELD,
-    NOT_LEADING, PERMIT, PERMITS, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
+    BUSY, CONFLICT, CONFLICT_LIMIT, DENIED, ERROR, EXPLANATION, EXTENDED, GRANTED, LEADER, MEMBERS, MOVED,
+    NEWLINE, NOT_HELD, NOT_LEADING, PERMIT, PERMITS, QUEUE_FULL, RELEASED, STATE, TIMEOUT, UNSUPPORTED,
 };
 use super::slots::Slots;
 
@@ -26,6 +27,8 @@ pub(crate) enum Reply<'a> {
     Echoed { opcode: u8, number: u64, key: &'a [u8] },
     /// `S`: the state of a key, still to be parsed.
     State { id: u64, text: &'a [u8] },
+    /// `Z`: it describes the next reply with this id.
+    Explained { id: u64, explanation: Explanation },
     /// `L`: a leader hint.
     Leader(&'a str),
     /// `M`: a leader hint that closes the session.
@@ -113,6 +116,7 @@ fn sizes(opcode: u8) -> Option<(usize, usize)> {
         GRANTED => Some((21, KEY_LINE_MAX)),
         CONFLICT_LIMIT => Some((11, KEY_LINE_MAX)),
         STATE => Some((9, STATE_BYTES_MAX)),
+        EXPLANATION => Some((9, EXPLANATION_BYTES_MAX)),
         PERMIT => Some((25, KEY_LINE_MAX)),
         PERMITS => Some((21, KEY_LINE_MAX + 1 + MASK_DIGITS_MAX)),
         CONFLICT | UNSUPPORTED | TIMEOUT | BUSY | QUEUE_FULL | NOT_LEADING | RELEASED | NOT_HELD | EXTENDED
@@ -157,6 +161,11 @@ fn read(frame: &[u8], header: usize) -> Result<Reply<'_>, Malformed> {
     }
     if opcode == STATE {
         return Ok(Reply::State { id: u64_at(frame, 1), text });
+    }
+    if opcode == EXPLANATION {
+        let explanation =
+            explanation::parse(text).ok_or_else(|| Malformed("an invalid explanation".to_owned()))?;
+        return Ok(Reply::Explained { id: u64_at(frame, 1), explanation });
     }
     let space = (opcode == PERMITS).then(|| text.iter().position(|&byte| byte == b' ')).flatten();
     let (text, mask) = space.map_or((text, &[][..]), |at| (&text[..at], &text[at + 1..]));

@@ -15,11 +15,15 @@ pub(crate) const PERMITS_MAX: u16 = 10_000;
 pub(crate) const MASK_DIGITS_MAX: usize = PERMITS_MAX as usize / 4;
 /// The limit that marks a request as a reader's. It is also the most readers of one key.
 pub(crate) const SHARED: u16 = u16::MAX;
+/// The limit in the reply `J` to a request for a pool that does not exist.
+pub(crate) const NO_POOL: u16 = u16::MAX;
 /// The most grants that a request can name as held by its caller.
 pub(crate) const HOLDS_MAX: usize = 32;
 pub(crate) const NOTE_BYTES_MAX: usize = 256;
 /// Limit on the text of `S`.
 pub(crate) const STATE_BYTES_MAX: usize = 32 * 1024;
+/// Limit on the text of `Z`.
+pub(crate) const EXPLANATION_BYTES_MAX: usize = 2048;
 /// Seconds after which the leader answers a watch although nothing has changed.
 pub(crate) const WATCH_MAX: u64 = 10;
 /// An oversized key up to this length is a bad key. A longer one is a bad frame.

@@ -22,6 +22,8 @@ pub(crate) const HELLO: u8 = b'H';
 pub(crate) const READS_QUEUE_FULL: &[u8] = b"F\n";
 /// Asks for `MEMBERS`, now and after each change.
 pub(crate) const READS_MEMBERS: &[u8] = b"O\n";
+/// Asks for `EXPLANATION`.
+pub(crate) const READS_EXPLANATIONS: &[u8] = b"Z\n";
 
 /// Server to client.
 pub(crate) const GRANTED: u8 = b'G';
@@ -42,6 +44,8 @@ pub(crate) const RELEASED: u8 = b'R';
 pub(crate) const NOT_HELD: u8 = b'N';
 pub(crate) const EXTENDED: u8 = b'X';
 pub(crate) const STATE: u8 = b'S';
+/// Describes the next reply with the same id.
+pub(crate) const EXPLANATION: u8 = b'Z';
 pub(crate) const LEADER: u8 = b'L';
 pub(crate) const MOVED: u8 = b'M';
 pub(crate) const MEMBERS: u8 = b'O';
@@ -108,13 +112,15 @@ pub(crate) fn with_options(
     other_limits: bool,
     holds: &[u64],
     weight: u16,
+    pool: bool,
     note: &str,
 ) -> String {
     let note = (!note.is_empty()).then(|| format!("n{note}"));
     let weight = (weight > 1).then(|| format!("c{weight}"));
+    let pool = pool.then(|| "p".to_owned());
     let flags = [wait_ms.map(|wait| format!("w{wait}")), other_limits.then(|| "o".to_owned())];
     let words = flags.into_iter().flatten().chain(holds.iter().map(|token| format!("h{token}")));
-    format!("{keys}\r{}", words.chain(weight).chain(note).collect::<Vec<_>>().join(" "))
+    format!("{keys}\r{}", words.chain(weight).chain(pool).chain(note).collect::<Vec<_>>().join(" "))
 }
 
 /// `I`: the reply comes when the holders differ from `version`. A `token` other than 0 lists only that holder.

@@ -73,6 +73,7 @@ fn fields_of(reply: Reply<'_>) -> Value {
         Reply::State { id, text } => serde_json::json!({"opcode": "S", "id": id.to_string(), "text": shown(text)}),
         Reply::Echoed { opcode, number, key } => serde_json::json!({
             "opcode": char::from(opcode).to_string(), "token": number.to_string(), "key": shown(key)}),
+        Reply::Explained { id, .. } => serde_json::json!({"opcode": "Z", "id": id.to_string()}),
         Reply::Leader(text) => serde_json::json!({"opcode": "L", "text": text}),
         Reply::Moved(text) => serde_json::json!({"opcode": "M", "text": text}),
         Reply::Members(text) => serde_json::json!({"opcode": "O", "text": text}),
@@ -214,6 +215,7 @@ fn scheduling_frames_match_the_vectors() {
                 case["other_limits"] == true,
                 &holds,
                 1,
+                false,
                 case["note"].as_str().unwrap_or_default(),
             );
         }

@@ -24,6 +24,8 @@ pub(crate) struct Banner {
     pub(crate) supported: bool,
     /// `+o`: the node has known no serving leader for 2 s.
     pub(crate) in_outage: bool,
+    /// `+p`: the node knows pools and the frame `Z`.
+    pub(crate) explains: bool,
     /// `+s`
     pub(crate) standalone: bool,
     /// `<first token>.<16 lower-case hex digits>`; `None` without membership.
@@ -76,6 +78,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         nonce: nonce_text.to_owned(),
         supported: false,
         in_outage: false,
+        explains: false,
         standalone: false,
         domain: None,
         first_token: 0,
@@ -91,6 +94,7 @@ pub(crate) fn parse_banner(line: &[u8]) -> Result<Banner, String> {
         match name {
             _ if FEATURES.contains(&name) => {}
             "o" => banner.in_outage = true,
+            "p" => banner.explains = true,
             "s" => banner.standalone = true,
             "d" => {
                 let (first_token, _) = parse_domain(content)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::explanation::Pause;
 use super::fields::{PERMITS_MAX, SHARED};
 use super::slots::Slots;
 
@@ -25,6 +26,10 @@ pub struct KeyState {
     pub blocked_by: Option<String>,
     /// Changes when the holders do, and is equal at every leader.
     pub version: u64,
+    /// The operator's pause, while the key is paused.
+    pub pause: Option<Pause>,
+    /// The limit that an operator has set, if the key is the name of a pool.
+    pub pool_limit: Option<u32>,
 }
 
 /// One holder of a key. Another client chose its name and note, so treat them as untrusted text.
@@ -70,6 +75,8 @@ pub(crate) fn parse(text: &[u8]) -> Option<KeyState> {
         waiting: waiting.parse().ok()?,
         blocked_by: (!blocked_by.is_empty()).then(|| blocked_by.to_owned()),
         version: version.parse().ok()?,
+        pause: None,
+        pool_limit: None,
     })
 }
 

@@ -3,6 +3,7 @@
 //! This module and the Python implementation share the vectors in `tests/protocol/golden.json`.
 
 pub(crate) mod decoder;
+pub(crate) mod explanation;
 pub(crate) mod fields;
 pub(crate) mod frames;
 pub(crate) mod handshake;

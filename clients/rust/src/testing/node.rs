@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::access::Access;
@@ -101,7 +101,8 @@ impl TestNode {
         &self.target.token
     }
 
-    /// Whether `TICKETING_TEST_CONFIG` names the node. A test cannot stop such a node, and shares its keys with others.
+    /// Whether `TICKETING_TEST_CONFIG` names the node. A test cannot stop such a node or change its pools and pauses,
+    /// and shares its keys with others.
     #[must_use]
     pub fn external(&self) -> bool {
         self.dev.is_none()
@@ -129,7 +130,7 @@ impl TestNode {
     ///
     /// Fails for an [external](Self::external) node.
     pub async fn stop(&self) -> io::Result<()> {
-        self.command("stop").await
+        self.command("stop or start", json!({"command": "stop"})).await
     }
 
     /// Starts a stopped node again, with the same address and client token. Brokers reconnect by themselves.
@@ -138,20 +139,48 @@ impl TestNode {
     ///
     /// Fails for an [external](Self::external) node.
     pub async fn start_again(&self) -> io::Result<()> {
-        self.command("start").await
+        self.command("stop or start", json!({"command": "start"})).await
     }
 
-    async fn command(&self, name: &str) -> io::Result<()> {
+    /// Creates a [pool](TicketBroker::pool) with `limit` permits, or changes its limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails for an invalid name or limit, and for a stopped or an [external](Self::external) node.
+    pub async fn set_pool(&self, name: impl AsRef<str>, limit: u32) -> io::Result<()> {
+        self.command("set a pool on", json!({"command": "set_pool", "name": name.as_ref(), "limit": limit})).await
+    }
+
+    /// [Pauses](crate::Pause) `key` until [`resume`](Self::resume), as an operator would. Callers get the `reason`.
+    ///
+    /// # Errors
+    ///
+    /// Fails for an invalid key or reason, and for a stopped or an [external](Self::external) node.
+    pub async fn pause(&self, key: impl AsRef<str>, reason: impl AsRef<str>) -> io::Result<()> {
+        let command = json!({"command": "pause", "key": key.as_ref(), "reason": reason.as_ref()});
+        self.command("pause a key on", command).await
+    }
+
+    /// Ends the pause of `key`. Repeating it is harmless.
+    ///
+    /// # Errors
+    ///
+    /// Fails for an invalid key, and for a stopped or an [external](Self::external) node.
+    pub async fn resume(&self, key: impl AsRef<str>) -> io::Result<()> {
+        self.command("resume a key on", json!({"command": "resume", "key": key.as_ref()})).await
+    }
+
+    async fn command(&self, action: &str, command: Value) -> io::Result<()> {
         let Some(dev) = &self.dev else {
             return Err(io::Error::other(format!(
-                "cannot stop or start the node that {VARIABLE} names, because this test did not start it. Unset the \
+                "cannot {action} the node that {VARIABLE} names, because this test did not start it. Unset the \
                  variable, or skip this test."
             )));
         };
         let mut dev = dev.lock().await;
         if let Some(input) = &mut dev.process.stdin {
             // A failed write means that the command has exited, which the missing reply reports.
-            drop(input.write_all(format!("{{\"command\": \"{name}\"}}\n").as_bytes()));
+            drop(input.write_all(format!("{command}\n").as_bytes()));
         }
         dev.owed += 1;
         dev.reply().await.map(drop)

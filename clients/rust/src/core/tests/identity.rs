@@ -52,7 +52,7 @@ fn a_node_of_another_cluster_gets_no_response_and_most_of_them_are_a_refusal() {
     assert!(refuses(&mut harness, 0, THEIRS) && harness.core.pool.refusal().is_none());
     assert!(refuses(&mut harness, 1, THEIRS));
     let refusal = harness.core.pool.refusal().unwrap();
-    assert_eq!(refusal.kind, CloseKind::Foreign);
+    assert_eq!(refusal.kind, CloseKind::OtherCluster);
     assert!([OURS, THEIRS, "client.toml"].iter().all(|part| refusal.detail.contains(part)), "{refusal:?}");
     harness.open(2, &banner(&domain(FIRST_TOKEN, 1), "c:1"), "Lc:1\n");
     assert!(harness.core.pool.is_ready(), "a node without an ID is not foreign");
@@ -164,6 +164,18 @@ fn the_leaders_members_are_dialled_only_after_a_failed_search_and_until_there_is
     let recovered = banner(&domain(FIRST_TOKEN + 9, 2), "m1:1").replace(' ', &format!("+u={OURS} "));
     harness.open(3, &recovered, "Lm1:1\n");
     assert!(harness.core.pool.is_ready() && !disconnect(&mut harness, 2));
+}
+
+#[test]
+fn reused_addresses_are_no_refusal_while_the_broker_knows_members() {
+    let mut harness = start("a:1 b:1 c:1", Some(OURS));
+    let leader = harness.open(0, &banner_of(OURS, "a:1"), "La:1\nOx:1\n");
+    harness.core.transport_lost(leader, "the node crashed", harness.now);
+    disconnect(&mut harness, 0);
+    assert!((0..3).all(|number| refuses(&mut harness, number, THEIRS)));
+    harness.advance(4 * SECOND);
+    assert_eq!(harness.core.pool.refusal(), None);
+    assert_eq!(harness.dialled[3..], ["x:1"]);
 }
 
 #[test]
