@@ -51,6 +51,8 @@ ROUTES = {
     "GET /v1/can-stop": (READERS, 400),
     "GET /v1/controls": (READERS, 200),
     "GET /v1/sessions": (ADMIN, 400),
+    "GET /v1/revocations": (ADMIN, 200),
+    "POST /v1/revocations": (ADMIN, 400),
     "POST /v1/controls": (ADMIN, 400),
     "POST /v1/locks/{key}/revoke": (ADMIN, 400),
     "POST /v1/members/{place}/replace": (ADMIN, 400),

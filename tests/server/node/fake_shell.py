@@ -22,7 +22,7 @@ from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NODES, NodeLimits, NodeList, NodeSettings, NodeSpec
 from ticketing.server.node.shell import Link
 from ticketing.server.node.snapshots import saved_state
-from ticketing.server.node.state_files import CONTROLS, ControlsDocument, LeaseBound
+from ticketing.server.node.state_files import CONTROLS, REVOKED, ControlsDocument, LeaseBound, RevokedFile
 from ticketing.server.raft.types import RaftSettings
 
 LATENCY_NS = 1 * MS
@@ -148,7 +148,7 @@ class Machine:
 
     def read_state(self) -> NodeSettings:
         """Return the settings with what is on the disk."""
-        found: dict[str, object] = {"lease_bound": None}
+        found: dict[str, object] = {"lease_bound": None, "stored_revoked": ()}
         if "record.json" in self.disk:
             floor = msgspec.json.decode(self.disk.get("floor.json", b"{}"))
             found["earlier_domain"] = msgspec.json.decode(self.disk["record.json"])["domain"]
@@ -159,6 +159,8 @@ class Machine:
             found["stored_nodes"] = msgspec.json.decode(self.disk[NODES], type=NodeList)
         if CONTROLS in self.disk:
             found["stored_controls"] = msgspec.json.decode(self.disk[CONTROLS], type=ControlsDocument)
+        if REVOKED in self.disk:
+            found["stored_revoked"] = msgspec.json.decode(self.disk[REVOKED], type=RevokedFile).fingerprints
         bound, written_ns, record = self.lease_bound or (None, None, None)
         found["stored_cover"] = cover_of(bound, record, self.disk.get("record.json"), final=bool(written_ns))
         if bound is not None and belongs_to(bound, record, self.disk.get("record.json")):

@@ -5,22 +5,10 @@ from random import Random
 import pytest
 
 from tests.server.node.fake_shell import VirtualCluster
-from tests.server.node.tokens import FIRST, SECOND_FILES, files, push, reply_to, start
+from tests.server.node.tokens import FIRST, SECOND_FILES, files, log_in, outcomes, push, reply_to, start
 from ticketing.common.units import MS, SECOND
-from ticketing.protocol.handshake import ClientHandshake
 from ticketing.server.node.clients.token_sync import ROLLOUT_NS
 from ticketing.server.node.peers.framing import PeerKind
-
-
-def log_in(machine, token):
-    client = machine.connect()
-    client.handshake = ClientHandshake(token)
-    machine.world.until(lambda: client.handshake.outcome)
-    return client
-
-
-def outcomes(machine, *tokens):
-    return [log_in(machine, token).handshake.outcome for token in tokens]
 
 
 def rejoin(cluster, machine):

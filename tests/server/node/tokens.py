@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from tests.server.node.fake_shell import OWNER, VirtualCluster
 from ticketing.protocol import frames
+from ticketing.protocol.handshake import ClientHandshake
 from ticketing.protocol.rights import Rights
 
 TEAM = Rights("team", (b"a/", b"b/"))
@@ -15,6 +16,17 @@ def acquire(key, wait=0):
 
 def reply_to(cluster, client, key):
     return chr(cluster.request(client, acquire(key), b"GDBTE")[0])
+
+
+def log_in(machine, token):
+    client = machine.connect()
+    client.handshake = ClientHandshake(token)
+    machine.world.until(lambda: client.handshake.outcome)
+    return client
+
+
+def outcomes(machine, *tokens):
+    return [log_in(machine, token).handshake.outcome for token in tokens]
 
 
 def files(revision, *full, admin=("admin",), **named):

@@ -30,6 +30,7 @@ from ticketing.operate.config.named_tokens import load_named_tokens, rights_by_s
 from ticketing.operate.config.revision import read_revision
 from ticketing.operate.config.topology import check_nodes, listen_addresses
 from ticketing.protocol.reports.platforms import Platform
+from ticketing.protocol.reports.revocations import FINGERPRINT_CHARS
 from ticketing.server.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.server.raft.types import MIB, RaftSettings
 from ticketing.server.shell.fingerprints import signatures
@@ -175,6 +176,7 @@ def load_node(
         cluster_version=model.cluster.cluster_version,
         cluster_id=cluster_id,
         admin_secrets=(*admin_tokens, *(secret for secret, _ in rights_by_secret(named, READ_ONLY))),
+        listed_revoked=model.secrets.revoked,
         token_revision=read_revision(stored)[0],
     )
     settings = ServerSettings(
@@ -290,6 +292,10 @@ def _secrets(
     if any(len(admin) < SECRET_CHARS_MIN for admin in admins):
         key = "admin_tokens" if len(table.admin_token) >= SECRET_CHARS_MIN else "admin_token"
         file.problem(f"secrets.{key}", f"is shorter than {SECRET_CHARS_MIN} characters")
+    for number, entry in enumerate(table.revoked, start=1):
+        if len(entry) != FINGERPRINT_CHARS or entry.strip("0123456789abcdef"):
+            problem = f"must be a fingerprint of {FINGERPRINT_CHARS} digits, as `token list` shows it"
+            file.problem(f"secrets.revoked[{number}]", problem)
     return tokens, tuple(secret.encode() for secret in peers), admins
 
 

@@ -128,6 +128,8 @@ class SecretsTable(msgspec.Struct, frozen=True, kw_only=True):
     """Set by the commands. It rises with each change of the credentials, so that a node notices a missed change."""
     revision_digest: str = ""
     """Set by the commands. It identifies the credentials that got `revision`, and reveals none of them."""
+    revoked: tuple[str, ...] = ()
+    """Set by the commands. The fingerprints of removed tokens, which no node accepts again."""
 
 
 class TlsTable(msgspec.Struct, frozen=True, kw_only=True):

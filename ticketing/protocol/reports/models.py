@@ -381,6 +381,14 @@ class TokenStatus(Model, frozen=True):
     """This node has missed a change."""
     outdated_peers: tuple[str, ...] = ()
     """The linked peers that lack a change. This node can tell even if they reject the current admin token."""
+    revoked: Count | None = None
+    """The size of the node's set of revoked secrets. None below cluster version 3, which has no such set."""
+    revoked_in_files: Count = 0
+    """The revoked secrets that the node's files still have."""
+    admits_no_client: bool = False
+    """Every client token in the node's files is revoked."""
+    held: dict[str, Count] | None = None
+    """The keys and permits that each named token holds, also after its removal. None on a non-member."""
 
 
 class WaitHistogram(Model, frozen=True):

@@ -31,6 +31,7 @@ from ticketing.server.node.management.event_source import EventSource
 from ticketing.server.node.management.history import HistoryQueries
 from ticketing.server.node.management.history_peers import HistoryPeers
 from ticketing.server.node.management.queries import Queries
+from ticketing.server.node.management.revocations import Revocations
 from ticketing.server.node.management.status import StatusReporter
 from ticketing.server.node.membership.address_book import AddressBook
 from ticketing.server.node.membership.certificate_reports import CertificateReports
@@ -145,6 +146,7 @@ class Node:
         )
         self.control_store = ControlStore(local, shell, peers, leadership, self._begin_iteration)
         self.controls = ControlCommands(local, shell, leadership, self.control_store, self._begin_iteration)
+        self.revocations = Revocations(local, shell, peers, clients.tokens, self._begin_iteration)
         self.shutdown = Shutdown(
             local,
             shell,
@@ -200,6 +202,7 @@ class Node:
             stops,
             stopped,
             self.control_store,
+            self.revocations,
         )
         self.history_peers = HistoryPeers(local, peers)
         self.router = PeerRouter(shell, peers, iteration, self.raft_inbox, self._frame_handlers())
@@ -236,6 +239,7 @@ class Node:
             PeerKind.TOKENS: lambda f: self.clients.tokens.receive(f.peer.place, f.payload),
             PeerKind.NODES: lambda f: self.node_lists.receive(f.payload, f.now_ns),
             PeerKind.CONTROLS: lambda f: self.control_store.receive(f.peer.facts.incarnation, f.payload),
+            PeerKind.REVOKED: lambda f: self.revocations.receive(f.peer, f.payload, f.now_ns),
             PeerKind.MOVES: lambda f: self.addresses.receive_moves(f.peer, f.payload, f.now_ns),
             PeerKind.QUEUES: lambda f: leadership.summary_received(decode_summary(f.payload), f.now_ns),
             PeerKind.SAVING: lambda f: self._stopped.receive(f.peer.facts.incarnation, f.payload),
@@ -252,6 +256,7 @@ class Node:
         resumed, self._resumed = self._resumed, None
         if local.controls.exists:
             self._cluster_version.raise_to(FINISHED, "the stored controls")
+        self._take_revoked(local.settings)
         if resumed is not None:
             self._resume(resumed, now_ns)
         elif local.settings.standalone:
@@ -260,6 +265,12 @@ class Node:
             shell.stop(2, reason)
         else:
             self.addresses.set_targets()
+
+    def _take_revoked(self, settings: NodeSettings) -> None:
+        # The version comes first, because only links of that version may carry the set.
+        if settings.listed_revoked or self.revocations.fingerprints:
+            self._cluster_version.raise_to(FINISHED, "the revoked secrets")
+        self.revocations.learn(settings.listed_revoked, "node.toml")
 
     def _begin_iteration(self) -> int:
         return self.iteration.begin()
@@ -328,6 +339,7 @@ class Node:
             self.leadership.sync(local.member, now_ns)
             self.leadership.transfer_if_unfit(local.member.raft, now_ns)
         self.controls.tick()
+        self.revocations.tick(now_ns)
         self._disk_faults.tick(now_ns)
         serving = self.leadership.serving
         self._certificates.tick(now_ns, granting=serving is not None and serving.lock_manager.gate_open)
@@ -625,6 +637,7 @@ class Node:
         """Use the settings that need no restart. A session closes if it loses its secret, name or some scope."""
         self.node_lists.reload(settings, self.iteration.begin())
         self.clients.reload(settings)
+        self._take_revoked(settings)
         for peer in self.peers.reachable():
             self.peers.send(
                 peer.facts.incarnation, PeerKind.TOKENS, self.clients.tokens.report(new_link=False)
@@ -633,8 +646,12 @@ class Node:
         self._cluster_version.raise_to(settings.cluster_version, "node.toml")
 
     def admin_secret_removed(self, secret: str) -> bool:
-        """Return whether a peer's newer files lack an admin token of this node."""
+        """Return whether an admin token of this node is revoked, or a peer's newer files lack it."""
         return self.clients.tokens.admin_secret_removed(secret)
+
+    def is_revoked(self, secret: str) -> bool:
+        """Return whether a client or admin secret is revoked for good."""
+        return self.clients.tokens.revoked.has(secret)
 
     def sessions_of(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
         """Return the sessions for whose secret and token name `selects` is true."""

@@ -27,6 +27,7 @@ class ClientSession(ManagerSession):
         "unanswered_bytes",
         "unreachable",
         "was_denied",
+        "withdrawn",
         "written_ns",
     )
 
@@ -46,6 +47,8 @@ class ClientSession(ManagerSession):
         """The client has sent `O`, so it gets each new list of members."""
         self.closing = b""
         """The final frame, if the session is queued for closing. Its requests are no longer served."""
+        self.withdrawn = False
+        """The session has lost its secret. It gets only its final frame, so that no grant reaches it."""
         self.decoder = RequestDecoder()
         self.opened_ns = now_ns
         self.heard_ns = now_ns

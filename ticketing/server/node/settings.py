@@ -135,6 +135,10 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The content of `state/nodes.json`."""
     stored_controls: ControlsDocument | None = None
     """The content of `state/controls.json`."""
+    stored_revoked: tuple[str, ...] = ()
+    """The fingerprints in `state/revoked.json`."""
+    listed_revoked: tuple[str, ...] = ()
+    """The fingerprints that `node.toml` lists as revoked."""
     standalone: bool = False
     client_tokens: tuple[str, ...] = ()
     """Client tokens with full rights. The empty token is accepted only if `named_tokens` is empty too."""
@@ -193,6 +197,11 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Every admin token, also the read-only ones, so that nodes can compare their tokens."""
     token_revision: int = 0
     """Rises with each change of the client and admin tokens. 0 if the files state none."""
+
+    @property
+    def secrets(self) -> tuple[str, ...]:
+        """The secret of every client and admin token in the files, including the revoked ones."""
+        return (*self.client_tokens, *(secret for secret, _ in self.named_tokens), *self.admin_secrets)
 
     @property
     def node_list(self) -> NodeList:

@@ -6,6 +6,7 @@ from typing import Annotated
 import msgspec
 
 from ticketing.common.units import MS, RATE_PER_MILLE, SECOND
+from ticketing.protocol.reports.revocations import Fingerprint
 from ticketing.server.locks.controls import Controls
 
 CONTROLS = "controls.json"
@@ -15,6 +16,7 @@ FLOOR = "floor.json"
 REPLACE = "replace.json"
 LEASES = "leases.json"
 LEASES_COPY = "leases.copy"
+REVOKED = "revoked.json"
 SAVED = "saved"
 
 CLOCK_BEHIND_NS = 60 * SECOND
@@ -155,6 +157,12 @@ def _every_member_reports(bounds: Sequence[LeaseBound]) -> bool:
 def with_rate_margin(duration_ns: int) -> int:
     """Lengthen a duration by the 0.2 % that the rates of two elapsed clocks may differ."""
     return duration_ns * 1000 // RATE_PER_MILLE
+
+
+class RevokedFile(msgspec.Struct, frozen=True):
+    """The content of `revoked.json`."""
+
+    fingerprints: tuple[Fingerprint, ...]
 
 
 type ControlsVersion = tuple[int, int, int]

@@ -4,17 +4,16 @@ Nodes and operator commands compute the same fingerprints. A successful reload a
 node read, so commands compare fingerprints instead.
 """
 
-import hashlib
 import re
 import ssl
 from collections.abc import Iterable
 from pathlib import Path
 
 from ticketing.protocol.reports.models import NAMED_CREDENTIALS
+from ticketing.protocol.reports.revocations import fingerprint as fingerprint
 from ticketing.protocol.rights import Rights
 from ticketing.server.shell.settings import ServerSettings, Signatures, TlsFiles
 
-FINGERPRINT_CHARS = 12
 TRUST_KINDS = ("authorities", "peer_secrets")
 """The credentials that authenticate a peer link."""
 _PEM_CERTIFICATE = re.compile(f"{ssl.PEM_HEADER}[^-]*{ssl.PEM_FOOTER}")
@@ -29,12 +28,6 @@ _SECRET_NOUNS = {
 
 Loaded = dict[str, list[str]]
 """Fingerprints by kind of credential."""
-
-
-def fingerprint(secret: str | bytes) -> str:
-    """Return a hex prefix of the SHA-256 of a secret or a DER certificate."""
-    content = secret.encode() if isinstance(secret, str) else secret
-    return hashlib.sha256(content).hexdigest()[:FINGERPRINT_CHARS]
 
 
 def loaded_secrets(settings: ServerSettings) -> Loaded:

@@ -13,6 +13,7 @@ from ticketing.server.node.management.controls import ControlCommands
 from ticketing.server.node.management.history import HistoryQueries
 from ticketing.server.node.management.history_peers import HistoryPeers
 from ticketing.server.node.management.queries import Queries
+from ticketing.server.node.management.revocations import Revocations
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.shell import Link
@@ -73,7 +74,10 @@ class NodeApi(Protocol):
         """Use new client tokens, peer secrets and nodes."""
 
     def admin_secret_removed(self, secret: str) -> bool:
-        """Return whether a peer's newer files lack an admin token of this node."""
+        """Return whether an admin token of this node is revoked, or a peer's newer files lack it."""
+
+    def is_revoked(self, secret: str) -> bool:
+        """Return whether a client or admin secret is revoked for good."""
 
     def sessions_of(self, selects: Callable[[str, str], bool]) -> list[ClientSession]:
         """Return the sessions for whose secret and token name `selects` is true."""
@@ -87,6 +91,7 @@ class NodeApi(Protocol):
     history_peers: HistoryPeers
     operations: Commands
     controls: ControlCommands
+    revocations: Revocations
 
     def clock_source(
         self, *, synchronised: bool, detail: str, lost: bool = False, error_ratio: float | None = None

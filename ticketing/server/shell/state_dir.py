@@ -26,8 +26,10 @@ from ticketing.server.node.state_files import (
     PERMIT,
     RECORD,
     REPLACE,
+    REVOKED,
     ControlsDocument,
     LeaseBound,
+    RevokedFile,
     StoredCover,
 )
 from ticketing.server.shell import seal
@@ -90,6 +92,7 @@ class StoredState(NamedTuple):
     state_doubt: str = ""
     stored_cover: StoredCover | None = None
     stored_controls: ControlsDocument | None = None
+    stored_revoked: tuple[str, ...] = ()
 
     def applied_to(self, settings: NodeSettings) -> NodeSettings:
         """Return the settings with these values filled in."""
@@ -151,6 +154,7 @@ def read_state(folder: Path, clock: Callable[[], int] = elapsed_ns) -> StoredSta
         doubt if record is not None else "",
         leases.cover(),
         _read(folder / CONTROLS, ControlsDocument),
+        (_read(folder / REVOKED, RevokedFile) or RevokedFile(())).fingerprints,
     )
 
 

@@ -112,6 +112,8 @@ def _node_files(name: str, node: LoadedNode) -> SecretData:
         "peer_secrets": [secret.decode() for secret in settings.node.peer_secrets],
         "admin_tokens": settings.admin_tokens,
     }
+    if settings.node.listed_revoked:
+        config["secrets"]["revoked"] = settings.node.listed_revoked
     files = {f"{name}.generation": str(node.spec.generation).encode()}
     if settings.tls is not None and settings.tls.key.parent != TLS_MOUNT:
         config["tls"] = {"ca": f"{name}.ca.pem", "certificate": f"{name}.pem", "key": f"{name}.key"}

@@ -51,6 +51,8 @@ class SessionAccess:
             elif secret in self._by_secret:
                 closing.append((name, list(sessions)))
                 self._removed += len(sessions)
+                for session in sessions:
+                    session.withdrawn = True
         self._by_secret = by_secret
         return closing
 

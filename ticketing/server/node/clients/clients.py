@@ -252,7 +252,7 @@ class Clients:
                 self._note_wrong_token(session)
             return b""
         if outcome == OK and not self.access.accepts(handshake.token_number):
-            self._refuse(session, frames.AUTH_FAILED, "the token is removed in a peer's newer files")
+            self._refuse(session, frames.AUTH_FAILED, "the token is revoked, or removed in newer files")
             self._note_wrong_token(session)
             return b""
         if outcome != OK:

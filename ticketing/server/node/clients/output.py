@@ -41,6 +41,8 @@ class SessionOutput:
                 self.replace_stale_grants(session)
             out = session.out
             if out and not session.ended:
+                if session.withdrawn:
+                    continue
                 data = out[0] if len(out) == 1 else b"".join(out)
                 write(session, data)
                 if session.unreachable:

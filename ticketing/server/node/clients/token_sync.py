@@ -9,8 +9,9 @@ Invariants:
    never add one.
 2. An outdated node accepts a secret only if the newest list has it too, and gives it the rights in that list.
 3. A report is the first message on a link. A node therefore applies a peer's list before it counts that peer's vote.
+4. A node accepts no revoked secret, whatever the lists say. The lists themselves describe only the files.
 
-See design/specification.md#token-rights.
+See design/specification.md#token-rights and design/revocation.md.
 """
 
 from collections.abc import Iterable
@@ -21,6 +22,7 @@ from ticketing.protocol import frames
 from ticketing.protocol.rights import FULL_RIGHTS, Rights
 from ticketing.server.node.clients.access import SessionAccess
 from ticketing.server.node.clients.background import BackgroundWork
+from ticketing.server.node.clients.revoked import RevokedSet
 from ticketing.server.node.clients.token_list import (
     TokenList,
     TokenReport,
@@ -57,10 +59,15 @@ class TokenSync:
         """This node has missed a change. It logs that, reports it, and avoids leading."""
         self.lacks_client_tokens = False
         """The newest list has client tokens that this node cannot recognize."""
+        self.revoked = RevokedSet(settings.stored_revoked)
+        self.revoked_in_files: frozenset[str] = frozenset()
+        """The trimmed secrets that this node refuses although its files have them."""
+        self._in_files: tuple[str, ...] = ()
         self.load(settings)
 
     def load(self, settings: NodeSettings) -> None:
-        """Take the tokens from this node's files."""
+        """Take the tokens from this node's files. `Revocations` takes the files' list of revoked ones."""
+        self._in_files = settings.secrets
         # Named tokens come last, so a secret in both lists keeps its limits.
         tokens = [*((text, FULL_RIGHTS) for text in settings.client_tokens), *settings.named_tokens]
         self._spellings = {form: parse_token(text) for text, _ in tokens for form in token_spellings(text)}
@@ -79,6 +86,17 @@ class TokenSync:
             tuple(sorted({secret_id(parse_token(secret)) for secret in settings.admin_secrets})),
         )
         self._apply()
+
+    def revoke(self, fingerprints: Iterable[str]) -> list[str]:
+        """Refuse these secrets for good, and close their sessions. Return the fingerprints that are new."""
+        if new := self.revoked.add(fingerprints, self._in_files):
+            self._apply()
+        return new
+
+    @property
+    def admits_no_client(self) -> bool:
+        """Whether every client token in this node's files is revoked."""
+        return self.revoked_in_files.issuperset(self._secrets)
 
     def report(self, *, new_link: bool) -> bytes:
         """Return the message that describes this node's files to a peer."""
@@ -113,7 +131,9 @@ class TokenSync:
         return sorted(node for node in older if not self.is_current(node))
 
     def admin_secret_removed(self, secret: str) -> bool:
-        """Return whether a peer's newer list lacks a trimmed admin token of this node."""
+        """Return whether a trimmed admin token of this node is revoked, or a peer's newer list lacks it."""
+        if secret in self.revoked_in_files:
+            return True
         return self._overdue_ns is not None and secret_id(secret) not in self._newest.admin
 
     def _find_newest(self) -> TokenList:
@@ -138,7 +158,12 @@ class TokenSync:
             if self._overdue_ns is None:
                 self._overdue_ns = self._shell.elapsed_ns() + ROLLOUT_NS
         self.lacks_client_tokens = len(accepted) < len(listed)
-        names = {rights.name for rights in listed.values()}
+        self.revoked_in_files = frozenset(
+            parse_token(each) for each in self._in_files if self.revoked.has(each)
+        )
+        accepted = {each: rights for each, rights in accepted.items() if each not in self.revoked_in_files}
+        revoked_ids = {secret_id(each) for each in self.revoked_in_files}
+        names = {rights.name for key, rights in listed.items() if key not in revoked_ids}
         for name, sessions in self._access.load(self._spellings, accepted):
             # While the token exists, its client may have the new secret, and `auth_failed` would fail its waiters.
             self._sliced.close_later(sessions, frames.SHUTTING_DOWN if name in names else frames.AUTH_FAILED)

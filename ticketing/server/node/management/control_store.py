@@ -87,9 +87,7 @@ class ControlStore:
             self._send(incarnation, msgspec.msgpack.encode(Report(self._local.controls, self._vouched())))
 
     def _send(self, incarnation: int, payload: bytes) -> None:
-        if not self._peers.send(incarnation, PeerKind.CONTROLS, payload):
-            # A later vote must not overtake the dropped frame, and the next link begins with the document.
-            self._peers.dismiss(lambda facts: facts.incarnation == incarnation, self._shell.elapsed_ns())
+        self._peers.send_or_close(incarnation, PeerKind.CONTROLS, payload)
 
     def _announce(self, report: Report) -> None:
         payload = msgspec.msgpack.encode(report)

@@ -137,11 +137,7 @@ class StatusReporter:
             ),
             limits=self._limit_use(),
             clients=clients.evidence(self._shell.elapsed_ns()),
-            tokens=models.TokenStatus(
-                settings.token_revision,
-                clients.tokens.overdue,
-                tuple(clients.tokens.outdated_among(peer.place for peer in peers.reachable())),
-            ),
+            tokens=self._tokens(),
             links=models.Links(tuple(peers.missing()), peers.formats(), **peers.counters),
             counters=clients.counters | lock_counters,
             clock=self.clock(),
@@ -157,6 +153,18 @@ class StatusReporter:
             raft=self.raft(member.raft),
             locks=self._locks(member.state.table),
             serves_in_s=_seconds(member.state.quarantine_left_ns(self._shell.elapsed_ns())),
+        )
+
+    def _tokens(self) -> models.TokenStatus:
+        local, tokens = self._local, self._clients.tokens
+        return models.TokenStatus(
+            revision=local.settings.token_revision,
+            outdated=tokens.overdue,
+            outdated_peers=tuple(tokens.outdated_among(peer.place for peer in self._peers.reachable())),
+            revoked=len(tokens.revoked.fingerprints) if local.cluster_version >= FINISHED else None,
+            revoked_in_files=len(tokens.revoked_in_files),
+            admits_no_client=tokens.admits_no_client,
+            held=None if local.member is None else dict(local.member.state.table.held.by_token_name),
         )
 
     def _limit_use(self) -> dict[str, models.LimitUse]:

@@ -45,6 +45,7 @@ class PeerKind(IntEnum):
     CERTIFICATE = 17
     HISTORY = 18
     CONTROLS = 19
+    REVOKED = 20
 
 
 def encode_frame(kind: int, *payload: bytes) -> bytes:

@@ -498,6 +498,11 @@ class Peers:
         """Send a message. Return False if it was dropped because the link is down or its buffer is full."""
         return self.send_frame(incarnation, encode_frame(kind, payload))
 
+    def send_or_close(self, incarnation: int, kind: int, payload: bytes) -> None:
+        """Send a message that no later one may overtake. The caller begins each new link with its content."""
+        if not self.send(incarnation, kind, payload):
+            self.dismiss(lambda facts: facts.incarnation == incarnation, self._shell.elapsed_ns())
+
     def send_frame(self, incarnation: int, frame: bytes) -> bool:
         """Like `send`, for a frame that is encoded once for several peers."""
         target = self._own.get(incarnation)

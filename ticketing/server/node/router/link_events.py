@@ -6,6 +6,7 @@ from ticketing.server.node.bootstrap.driver import BootstrapDriver
 from ticketing.server.node.clients.token_sync import TokenSync
 from ticketing.server.node.leader.transitions import Leadership
 from ticketing.server.node.management.control_store import ControlStore
+from ticketing.server.node.management.revocations import Revocations
 from ticketing.server.node.membership.certificate_reports import CertificateReports
 from ticketing.server.node.membership.node_lists import NodeLists
 from ticketing.server.node.membership.rejoin_driver import RejoinDriver
@@ -37,11 +38,13 @@ class LinkEvents:
     _stops: PendingStops
     _stopped: StoppedPeers
     _controls: ControlStore
+    _revocations: Revocations
 
     def peer_up(self, peer: LinkPeer) -> None:
         """Handle a new outbound link."""
-        # This precedes every vote, so that no peer can lead before it knows our tokens and controls.
+        # This precedes every vote, so that no peer can lead before it knows our tokens, revocations and controls.
         self._peers.send(peer.facts.incarnation, PeerKind.TOKENS, self._tokens.report(new_link=True))
+        self._revocations.link_up(peer.facts.incarnation)
         self._controls.link_up(peer.facts.incarnation)
         self._certificates.send_to(peer.facts.incarnation)
         now_ns, member = self._shell.elapsed_ns(), self._local.member
