@@ -5,6 +5,7 @@ own code therefore decides by the `AuditAction` beside them, and never by the id
 """
 
 import re
+import time
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any
@@ -69,7 +70,7 @@ _SENTENCES: dict[str, str] = {
     Code.POOL_REMOVED: "The pool {key} was removed ({attribution}).",
     Code.SLOT_DISABLED: "Slot {slot} of the pool {key} was disabled ({attribution}).",
     Code.SLOT_ENABLED: "Slot {slot} of the pool {key} was enabled ({attribution}).",
-    Code.PAUSE_BEGAN: "The {kind} {key} was paused ({attribution}).",
+    Code.PAUSE_BEGAN: "The {kind} {key} was paused{until} ({attribution}).",
     Code.PAUSE_LIFTED: "The {kind} {key} was resumed ({attribution}).",
     Code.PAUSE_ENDED: "The pause of the {kind} {key} has reached its end ({attribution}).",
 }
@@ -111,6 +112,7 @@ def sentence(action: AuditAction, reporter: str, facts: Mapping[str, Any]) -> st
         kind="prefix" if facts.get("prefix") else "key",
         limit=facts.get("limit"),
         slot=facts.get("slot"),
+        until=_until(facts.get("until_ms")),
         who=who,
         why=why,
         attribution=attribution(who, why),
@@ -121,6 +123,12 @@ def sentence(action: AuditAction, reporter: str, facts: Mapping[str, Any]) -> st
 def attribution(who: str, why: str) -> str:
     """Format the operator and the reason of a command."""
     return f"{who or 'no operator named'}: {why or 'no reason given'}"
+
+
+def _until(until_ms: object) -> str:
+    if not isinstance(until_ms, int) or not until_ms:
+        return ""
+    return time.strftime(" until %Y-%m-%d %H:%M:%S UTC", time.gmtime(until_ms // 1000))
 
 
 def _request(route: str) -> str:

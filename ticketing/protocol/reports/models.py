@@ -497,6 +497,8 @@ class ProcessStatus(Model, frozen=True):
     """Why changed TLS files are unusable, while the node still waits for their renewal to finish."""
     loaded: dict[str, list[str]] = msgspec.field(default_factory=dict)
     """Fingerprints of the credentials in use, by kind. A read-only token does not get them."""
+    read_only_caller: bool = False
+    """The token that asked for this status cannot change the cluster."""
     settings: dict[str, Any] = msgspec.field(default_factory=dict)
     """The values in use that only a restart changes, by their key in node.toml."""
     restart_needed: tuple[str, ...] = ()
@@ -643,7 +645,7 @@ class Lock(Model, frozen=True):
     slot: Count | None = None
     """For a semaphore, this permit's slot, or the lowest of its slots."""
     limit: Count | None = None
-    """For a semaphore, the smallest limit among its holders."""
+    """For a semaphore, its pool's limit, or else the smallest limit among its holders."""
     in_use: Count | None = None
     """For a semaphore, the number of permits held."""
     token_name: str | None = None
@@ -661,6 +663,8 @@ class Lock(Model, frozen=True):
     """For a weight above 1, all of its slots, such as `0-1,5`."""
     holders: Count | None = None
     """For a semaphore or readers, the number of grants."""
+    paused: bool = False
+    """An operator has paused the key. Only the serving leader reports it."""
 
     @property
     def grant_count(self) -> int:
@@ -703,7 +707,7 @@ class Waiter(Model, frozen=True):
     token_name: str | None = None
     shared: bool = False
     limit: Count | None = None
-    """For a permit, the limit that it asks for."""
+    """For a permit, the limit that it asks for. None if it uses its pool's."""
     renews: bool = False
     """It asked for the longest wait, so its client usually asks again when `wait_left_ms` runs out."""
     note: str | None = None
