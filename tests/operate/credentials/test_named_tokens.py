@@ -49,6 +49,7 @@ def test_mistakes_change_nothing(hosts):
     added = hosts.run(f"{ADD} --out limited")
     hosts.run("token add --name db")
     Path("full").write_text(hosts.token())
+    Path("comment").write_text("#a-secret-that-reads-as-a-comment\n")
     for command in (
         *(
             f"add {flag}"
@@ -59,6 +60,8 @@ def test_mistakes_change_nothing(hosts):
         "add --name x --read-only --prefix a/",
         "add --name x --from limited",
         "add --name x --from full",
+        "add --name x --from comment",
+        *(f"add --from comment --kind {kind}" for kind in KINDS),
         "add --name billing",
         f"use {added['fingerprint']}",
         "update --name billing",

@@ -9,7 +9,7 @@ from ticketing import __version__
 from ticketing.common.advice import Prose
 from ticketing.common.inputs.addresses import is_loopback, parse_address, parse_destination
 from ticketing.common.inputs.client_file import checked_cluster_id
-from ticketing.common.inputs.files import parse_toml, read_bytes, read_text, reason
+from ticketing.common.inputs.files import is_comment, parse_toml, read_bytes, read_text, reason, secret_lines
 from ticketing.common.inputs.layout import NODE_FILE
 from ticketing.common.inputs.problems import ConfigError, Problem
 from ticketing.common.inputs.reader import TomlFile, read_toml
@@ -29,6 +29,7 @@ from ticketing.operate.config.models import (
 from ticketing.operate.config.named_tokens import load_named_tokens, rights_by_secret, tokens_path
 from ticketing.operate.config.revision import read_revision
 from ticketing.operate.config.topology import check_nodes, listen_addresses
+from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.platforms import Platform
 from ticketing.protocol.reports.revocations import FINGERPRINT_CHARS
 from ticketing.server.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
@@ -268,10 +269,10 @@ def _secrets(
 ) -> tuple[tuple[str, ...], tuple[bytes, ...], tuple[str, ...]]:
     """Return the client tokens, peer secrets and admin tokens."""
     table = model.secrets
-    tokens = _inline_or_file(file, "client_tokens", table.client_tokens, table.client_tokens_file)
-    peers = _inline_or_file(file, "peer_secrets", table.peer_secrets, table.peer_secrets_file)
+    tokens = _inline_or_file(file, model, "client_tokens", table.client_tokens)
+    peers = _inline_or_file(file, model, "peer_secrets", table.peer_secrets)
     inline = ((table.admin_token,) if table.admin_token else ()) + table.admin_tokens
-    admins = _inline_or_file(file, "admin_token", inline, table.admin_token_file)
+    admins = _inline_or_file(file, model, "admin_token", inline)
     if any((table.client_tokens, table.peer_secrets, inline)):
         file.check_mode(file.path)
     for number, token in enumerate(tokens, start=1):
@@ -299,7 +300,8 @@ def _secrets(
     return tokens, tuple(secret.encode() for secret in peers), admins
 
 
-def _inline_or_file(file: TomlFile, key: str, inline: tuple[str, ...], path: str) -> tuple[str, ...]:
+def _inline_or_file(file: TomlFile, model: NodeFile, key: str, inline: tuple[str, ...]) -> tuple[str, ...]:
+    path: str = getattr(model.secrets, f"{key}_file")
     if inline and path:
         file.problem(f"secrets.{key}_file", f"cannot be combined with secrets.{key}; remove one of them")
     if not path:
@@ -307,10 +309,35 @@ def _inline_or_file(file: TomlFile, key: str, inline: tuple[str, ...], path: str
     content = file.secret(f"secrets.{key}_file", path)
     if content is None:
         return ()
-    lines = tuple(line.strip() for line in content.splitlines() if line.strip())
-    if not lines:
-        file.problem(f"secrets.{key}_file", f"{file.beside(path)} holds no secret")
-    return lines
+    if model.cluster.cluster_version < FINISHED:
+        first_is_presented = key == "peer_secrets" and len(model.cluster.nodes) > 1
+        _check_comments(file, f"secrets.{key}_file", file.beside(path), content, first_is_presented)
+    return tuple(line.strip() for line in secret_lines(content))
+
+
+def _check_comments(file: TomlFile, key: str, path: Path, content: str, first_is_presented: bool) -> None:
+    """Report the comments that a node of 2.0 takes for secrets. The messages quote none, because it may be one.
+
+    Only a disagreement about the presented peer secret is an error. Any other error would fail the reload that
+    drops a commented-out token.
+    """
+    lines = content.split("\n")
+    comments = [number for number, line in enumerate(lines, start=1) if is_comment(line)]
+    if not comments:
+        return
+    where = f"line {comments[0]} of {path} begins with #, so this version skips it"
+    if first_is_presented and not any(map(str.strip, lines[: comments[0] - 1])):
+        file.problem(
+            key,
+            f"{where}, but a node of 2.0 presents it as the peer secret, and the two could not connect;"
+            " on every node, move that line below the other secret",
+        )
+    else:
+        file.warning(
+            key,
+            f"{where}, but a node of 2.0 takes each such line for a secret with full rights; delete the comments"
+            " until the upgrade is finished, and if a line is a secret in use, replace that secret first",
+        )
 
 
 def _tls(

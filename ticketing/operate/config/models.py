@@ -108,7 +108,7 @@ class ListenTable(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SecretsTable(msgspec.Struct, frozen=True, kw_only=True):
-    """Set each kind inline or in a file with one secret per line, but not both."""
+    """Set each kind inline or in a [file with one secret per line](#files-of-secrets), but not both."""
 
     client_tokens: tuple[str, ...] = ()
     """Client tokens with full rights. An empty list disables client authentication."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ticketing.common.advice import cmd
 from ticketing.common.inputs.client_file import read_admin_file, read_client_file
+from ticketing.common.inputs.files import is_secret_line, read_text
 from ticketing.common.inputs.layout import ADMIN_FILE, CLIENT_FILE
 from ticketing.common.inputs.problems import config_error
 from ticketing.common.inputs.reader import read_toml
@@ -17,6 +18,7 @@ from ticketing.common.paths import is_file
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.edit import edited
 from ticketing.operate.config.load import PEER_SECRETS_MAX, LoadedNode
+from ticketing.protocol.releases import FINISHED
 from ticketing.server.shell.fingerprints import fingerprint
 
 KINDS = {"client": "client_tokens", "peer": "peer_secrets", "admin": "admin_token"}
@@ -58,8 +60,23 @@ def token_in_use(file: Path, nodes: Sequence[LoadedNode], kind: str) -> str:
 def use_token(file: Path, token: str) -> Changes:
     """Switch `client.toml` or `admin.toml`, or its token file, to `token`."""
     if name := read_toml(file).data.get("token_file"):
-        return {file.parent / name: f"{token}\n".encode()}
+        return secret_file(file.parent / name, [token])
     return {file: edited(file, {"token": token})}
+
+
+def secret_file(path: Path, values: Sequence[str], *, keep_comments: bool = True) -> Changes:
+    """Give a file of secrets exactly these, in this order. Raise `ConfigError` if one would read as a comment."""
+    if not all(map(is_secret_line, values)):
+        raise config_error(
+            "cannot hold a secret that begins with #, because that starts a comment",
+            file=path,
+            hint="replace that secret with " + cmd.TOKEN_ROTATE,
+        )
+    old = read_text(path).rstrip("\n").split("\n") if keep_comments and is_file(path) else []
+    kept = [line for line in old if not is_secret_line(line) or line.strip() in values]
+    unwritten = iter(values)
+    lines = [next(unwritten, "") if is_secret_line(line) else line for line in kept]
+    return {path: "".join(f"{line}\n" for line in (*lines, *unwritten)).lstrip("\n").encode()}
 
 
 def add_secret(nodes: Sequence[LoadedNode], kind: str, secret: str) -> Changes:
@@ -106,7 +123,9 @@ def set_secrets(node: LoadedNode, kind: str, values: Sequence[str]) -> Changes:
     if tuple(values) == secrets_of(node, kind):
         return {}
     if name := getattr(node.model.secrets, f"{KINDS[kind]}_file"):
-        return {node.file.parent / name: "".join(f"{value}\n" for value in values).encode()}
+        # A node of 2.0 would take each comment for a secret.
+        finished = node.model.cluster.cluster_version >= FINISHED
+        return secret_file(node.file.parent / name, values, keep_comments=finished)
     edits: dict[str, object] = {f"secrets.{KINDS[kind]}": list(values)}
     if kind == "admin":
         edits = {"secrets.admin_token": values[0] if values else "", "secrets.admin_tokens": list(values[1:])}
