@@ -1,16 +1,16 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
+import { denied, explainedRefusal, pausedError, pauseOf } from "./core/controls.js";
 import type { Answer, Grant } from "./core/decoder.js";
 import {
   brokerClosed,
   cutShort,
-  denied,
   LockTimeoutError,
   quote,
   refuseLateLock,
   TicketError,
 } from "./core/errors.js";
-import { type AcquireFields, encodeAcquire, WAIT_S_MAX } from "./core/frames.js";
+import { type AcquireFields, encodeAcquire, NO_POOL, WAIT_S_MAX } from "./core/frames.js";
 import { grantEnd } from "./core/lease.js";
 import type { Stamp } from "./core/table.js";
 import { checkLeader } from "./leader-check.js";
@@ -26,6 +26,8 @@ import { onAbort } from "./runtime/waiting.js";
 import { type Terms, Ticket } from "./ticket.js";
 
 export interface Demand extends Terms, Omit<AcquireFields, "keys"> {
+  /** Whether the cluster knows the limit. `limit` is then only a value for the wire, which no message may show. */
+  readonly pool: boolean;
   readonly weight: number;
   readonly waitMs: number;
   readonly maxWaiting: number | undefined;
@@ -196,9 +198,10 @@ class Acquisition implements AcquireCaller {
     this.#enter(PAUSED);
     if (answer.type === "granted") this.#granted(answer, sent, time);
     else if (answer.type === "notLeader") this.#askAgain(time - sent.stamp.at < QUEUED_MS);
-    else if (answer.type === "busy" && sent.waitMs === 0) this.#explainRefusal(answer, sent);
+    else if (answer.type === "busy") this.#busy(answer, sent);
     else if (answer.type !== "timeout") this.#fail(refusalError(answer, this.demand));
     else if (sent.partial && time < this.#deadline) this.#ask(time);
+    else if (answer.explained?.paused) this.#fail(pausedError("timeout", pauseOf(answer.explained.paused)));
     else this.#succeed(undefined);
   }
 
@@ -392,6 +395,12 @@ class Acquisition implements AcquireCaller {
     return Math.min(replyDue, Math.max(this.#deadline, sent.session.giveUpAt(timeoutDue(sent))));
   }
 
+  #busy(answer: Answer, sent: Sent): void {
+    const explained = explainedRefusal(answer.explained, this.demand.weight);
+    if (explained || sent.waitMs > 0) this.#fail(explained ?? refusalError(answer, this.demand));
+    else this.#explainRefusal(answer, sent);
+  }
+
   #explainRefusal(answer: Answer, { session, number }: Sent): void {
     const [key] = this.demand.keys;
     const outage = `cannot lock ${quote(key)}: the leader may have lost its majority; run \`ticketing doctor\``;
@@ -578,13 +587,21 @@ function timeoutDue({ stamp, waitMs }: Sent): number {
   return stamp.at + waitMs;
 }
 
-function refusalError(answer: Answer, { keys, weight }: Demand): TicketError {
+function refusalError(answer: Answer, { keys, pool, weight }: Demand): TicketError {
   const refused = `cannot lock ${keys.map(quote).join(", ")}`;
-  if (answer.type === "denied") return denied(keys);
+  if (answer.type === "denied") return denied(keys, answer.explained);
   if (answer.type === "queueFull") {
     return new LockTimeoutError(
       `${refused}: the leader refused to queue this call, because many recent waiters for the key gave up (limits.refuse_in_rush); try again later`,
     );
+  }
+  if (pool && answer.type === "unsupported") {
+    const cause = "pools need a finished upgrade; an operator runs `ticketing finish-upgrade`";
+    return new TicketError("unsupported", `${refused}: ${cause}`);
+  }
+  if (pool && answer.type === "conflict" && answer.limit === NO_POOL) {
+    const remedy = `an operator creates it with \`ticketing pool set ${keys[0]} --limit N\`, or state a limit`;
+    return new TicketError("conflict", `there is no pool '${keys[0]}'; ${remedy}`);
   }
   if (answer.type === "unsupported") {
     const cause =

@@ -36,6 +36,7 @@ import type {
   LeadOptions,
   LockOptions,
   OnceOptions,
+  PoolOptions,
   ReadyOptions,
   SemaphoreOptions,
   WaitOptions,
@@ -136,7 +137,7 @@ export class TicketBroker {
    * after its wait. A call without a wait reports it at once, except in a planned change of leader.
    *
    * @throws LockTimeoutError The wait ran out, or `maxWaiting` refused the call. Its `unavailable` tells an outage from a key in use.
-   * @throws TicketError `busy` under lasting overload.
+   * @throws TicketError `busy` under lasting overload. If an operator has paused a key, either error has a `pause`.
    */
   async lock(keys: Keys, options: LockOptions = {}): Promise<Ticket> {
     return this.#waitFor(lockDemand(keys, options), options);
@@ -144,7 +145,7 @@ export class TicketBroker {
 
   /**
    * Like `lock` with `waitMs: 0`, but resolves to null if a key is in use or `maxWaiting` refuses the call.
-   * It waits up to 3 s for a connection, and an unreachable cluster is still an error.
+   * It waits up to 3 s for a connection, and an unreachable cluster or a paused key is still an error.
    */
   async tryLock(keys: Keys, options: Omit<LockOptions, "waitMs"> = {}): Promise<Ticket | null> {
     try {
@@ -179,7 +180,7 @@ export class TicketBroker {
    * for half of the hold. After an outage, only the calls within half of the hold are sure to share one run. The call
    * waits up to five seconds for the reply to its release, and succeeds without one. It never waits for the hold.
    *
-   * @throws TicketError With `unavailable` if the outage lasted. `work` has not run here.
+   * @throws TicketError With `unavailable` if the outage lasted, or `busy` with a `pause` for a paused key. `work` has not run here.
    * @throws LeaseLostError The lease was lost before `work` ended. An error from `work` precedes it.
    */
   async once<T>(key: string, options: OnceOptions, work: Work<T>): Promise<OnceResult<T>> {
@@ -199,13 +200,16 @@ export class TicketBroker {
     }
   }
 
-  /** Like `lock`, for `weight` of the `limit` permits of a semaphore. `Ticket.slots` says which ones. */
-  async semaphore(name: string, options: SemaphoreOptions): Promise<Ticket> {
+  /**
+   * Like `lock`, for `weight` of the `limit` permits of a semaphore. `Ticket.slots` says which ones.
+   * With `limit: "pool"`, the call uses the limit that an operator has stored in the cluster.
+   */
+  async semaphore(name: string, options: SemaphoreOptions | PoolOptions): Promise<Ticket> {
     return this.#waitFor(semaphoreDemand(name, options), options);
   }
 
   /** Like `withLock`, for `weight` of the `limit` permits of a semaphore. */
-  async withSemaphore<T>(name: string, options: SemaphoreOptions, work: Work<T>): Promise<T> {
+  async withSemaphore<T>(name: string, options: SemaphoreOptions | PoolOptions, work: Work<T>): Promise<T> {
     checkWork(work);
     return hold(await this.semaphore(name, options), work);
   }

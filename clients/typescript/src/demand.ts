@@ -15,8 +15,8 @@ import {
   checkWeight,
   invalid,
 } from "./core/checks.js";
-import { EXCLUSIVE, encodeOptions, SHARED } from "./core/frames.js";
-import type { LockOptions, SemaphoreOptions, WaitOptions } from "./options.js";
+import { EXCLUSIVE, encodeOptions, LIMIT_MAX, SHARED } from "./core/frames.js";
+import type { LockOptions, PoolOptions, SemaphoreOptions, WaitOptions } from "./options.js";
 import { Ticket } from "./ticket.js";
 
 export const DEFAULT_MS = 30_000;
@@ -42,11 +42,12 @@ export function tryDemand(keys: unknown, options: LockOptions): Demand {
   return lockDemand(keys, { ...options, waitMs: 0 });
 }
 
-export function semaphoreDemand(name: unknown, options: SemaphoreOptions): Demand {
+export function semaphoreDemand(name: unknown, options: SemaphoreOptions | PoolOptions): Demand {
   checkOptions(options, SEMAPHORE_OPTIONS);
-  const otherLimits = checkFlag("allowOtherLimits", options.allowOtherLimits, false);
+  const otherLimits =
+    options.limit !== "pool" && checkFlag("allowOtherLimits", options.allowOtherLimits, false);
   const key = checkKey(name);
-  const limit = checkLimit(options.limit);
+  const limit = options.limit === "pool" ? "pool" : checkLimit(options.limit);
   const weight = options.weight === undefined ? 1 : checkWeight(options.weight, limit);
   return demand([key], limit, weight, otherLimits, options);
 }
@@ -68,7 +69,7 @@ export function heldTickets(inside: unknown): Ticket[] {
 
 function demand(
   keys: Demand["keys"],
-  limit: number,
+  limit: number | "pool",
   weight: number,
   otherLimits: boolean,
   options: WaitOptions,
@@ -80,10 +81,12 @@ function demand(
     .map((ticket) => ticket.token)
     .sort((one, other) => Number(one - other))
     .slice(0, INSIDE_MAX);
-  const words = encodeOptions(otherLimits, held, note === undefined ? "" : checkNote(note), weight);
+  const pool = limit === "pool";
+  const words = encodeOptions(otherLimits, held, note === undefined ? "" : checkNote(note), weight, pool);
   return {
     keys,
-    limit,
+    limit: pool ? LIMIT_MAX : limit,
+    pool,
     weight,
     leaseS,
     options: words || limit !== EXCLUSIVE ? words : undefined,

@@ -47,7 +47,7 @@ function timedOut(keys: readonly string[], cause = "it stayed in use", state?: K
 /** Returns the error for a wait that ran out. It names what was in the way if the leader says so quickly. */
 export async function explainTimeout(
   holders: HolderLookups,
-  { keys, limit, weight }: Demand,
+  { keys, limit, pool, weight }: Demand,
   held: readonly Ticket[],
   began: number,
 ): Promise<Error> {
@@ -67,8 +67,9 @@ export async function explainTimeout(
     const note = holder.note ? ` (${quote(holder.note)})` : "";
     const writer = holder.shared && state.waiting > 0 ? ", and a waiting writer stops later readers" : "";
     const weighted = holder.slot !== undefined && (weight > 1 || state.inUse !== state.holderCount);
+    const total = pool ? state.poolLimit : limit;
     const permits = weighted
-      ? `, with ${state.inUse} of ${limit} permits in use, and the call needs ${weight}`
+      ? `, with ${state.inUse}${total ? ` of ${total}` : ""} permits in use, and the call needs ${weight}`
       : "";
     return timedOut(
       keys,

@@ -20,7 +20,7 @@ export {
   TicketError,
 } from "./core/errors.js";
 export { keyOf } from "./core/keys.js";
-export type { Holder, KeyState } from "./core/state.js";
+export type { Holder, KeyState, Pause } from "./core/state.js";
 export { advanceMarks } from "./fencing/advance.js";
 export {
   fencedTransaction,

@@ -1,5 +1,6 @@
 import type { Client } from "./client.js";
 import { Backoff } from "./core/backoff.js";
+import { withControls } from "./core/controls.js";
 import type { Inspected } from "./core/decoder.js";
 import { brokerClosed, LeaseLostError, malformed, quote, TicketError } from "./core/errors.js";
 import { AT_ONCE, EXCLUSIVE, LEASE_S_MAX, SHARED } from "./core/frames.js";
@@ -43,7 +44,8 @@ interface Query {
 }
 
 export async function inspect(client: Client, key: string, query: Query): Promise<KeyState> {
-  return (await ask(client, key, query)).state;
+  const { state, explained } = await ask(client, key, query);
+  return withControls(state, explained);
 }
 
 async function ask(client: Client, key: string, query: Query): Promise<Inspected> {

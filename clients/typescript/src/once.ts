@@ -2,11 +2,13 @@
  * Decides which host runs a scheduled job. A marker prevents repetition, and the job's own key prevents overlap.
  *
  * - A marker that arrived in time is never released before the end of the hold, and nothing waits for that release.
+ *   Only a pause of the job's key frees it early, because no host has made that run.
  * - A try is sent only after the leader has taken back all earlier ones, so a call never skips because of its own grant.
  */
 
 import { acquire, type Demand, type Undo } from "./acquire.js";
 import type { Client } from "./client.js";
+import { pausedError } from "./core/controls.js";
 import { brokerClosed, LockTimeoutError, PASSING, quote, TicketError } from "./core/errors.js";
 import { EXCLUSIVE, LEASE_S_MAX } from "./core/frames.js";
 import { markerOf } from "./core/keys.js";
@@ -31,6 +33,7 @@ export async function claimRun(client: Client, job: Demand, holdMs: number): Pro
   const stop = new AbortController();
   const closing = () => stop.abort(brokerClosed());
   const unsubscribe = onAbort(job.signal, () => stop.abort(job.signal?.reason));
+  let freeMarker: (() => Promise<unknown>) | undefined;
   client.closeObservers.add(closing);
   keepProcessAlive();
   try {
@@ -49,10 +52,14 @@ export async function claimRun(client: Client, job: Demand, holdMs: number): Pro
       await marker.release({ confirm: false }).catch(() => {});
       throw grantedLate(key);
     }
-    keepUntil(client, key, marker, end);
+    freeMarker = keepUntil(client, key, marker, end);
     const ticket = await tryUntil(client, deadline, stop.signal, () => job);
     if (!ticket) warnOfOverlap(client, key);
     return ticket;
+  } catch (error) {
+    if (!(error instanceof TicketError && error.pause) || stop.signal.aborted) throw error;
+    await freeMarker?.();
+    throw pausedError("busy", { ...error.pause, key });
   } finally {
     unsubscribe();
     client.closeObservers.delete(closing);
@@ -92,7 +99,7 @@ async function tryUntil(
 }
 
 function mayPass(error: unknown): error is TicketError {
-  return error instanceof TicketError && (error.unavailable || PASSING.includes(error.kind));
+  return error instanceof TicketError && !error.pause && (error.unavailable || PASSING.includes(error.kind));
 }
 
 function warnOfOverlap(client: Client, job: string): void {
@@ -113,20 +120,26 @@ function warnOfOwnMarker({ markedAt, warnedJobs, telemetry }: Client, job: strin
   );
 }
 
-function keepUntil(client: Client, job: string, marker: Ticket, end: number): void {
+/** Releases the marker at `end`. Returns a function that does so at once, and resolves when the leader has answered. */
+function keepUntil(client: Client, job: string, marker: Ticket, end: number): () => Promise<unknown> {
   const { key, token, domain } = marker;
-  marker.detach();
-  if (client.closing || client.markers.size >= MARKERS_MAX) return;
   const granted = now();
-  client.markedAt.set(job, granted);
-  const alarm = new Alarm(() => {
+  const free = () => {
+    alarm.clear();
     if (client.markedAt.get(job) === granted) client.markedAt.delete(job);
     client.markers.delete(alarm);
     const release = submit(client, { request: { op: "release", id: token, key }, domain });
     client.addUnconfirmed([key], { ...release, limit: EXCLUSIVE });
-  });
-  client.markers.add(alarm);
-  alarm.set(end);
+    return release.ended;
+  };
+  const alarm = new Alarm(free);
+  marker.detach();
+  if (!client.closing && client.markers.size < MARKERS_MAX) {
+    client.markedAt.set(job, granted);
+    client.markers.add(alarm);
+    alarm.set(end);
+  }
+  return free;
 }
 
 /** Sends a cancel or release whose failure causes no warning, and for which no shutdown waits. */

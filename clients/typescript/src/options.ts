@@ -87,6 +87,12 @@ export interface SemaphoreOptions extends WaitOptions {
   readonly allowOtherLimits?: boolean | undefined;
 }
 
+/** The options of a semaphore whose limit an operator has stored in the cluster, with `ticketing pool set`. */
+export interface PoolOptions extends Omit<SemaphoreOptions, "limit" | "allowOtherLimits"> {
+  /** The call fails as `conflict` if there is no such pool, and as `busy` if the pool is too small for its weight. */
+  readonly limit: "pool";
+}
+
 /** All options except `holdMs` apply to the lock on the job's key. */
 export interface OnceOptions extends Pick<WaitOptions, "leaseMs" | "autoExtendMs" | "note" | "signal"> {
   /**

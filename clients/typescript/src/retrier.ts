@@ -1,5 +1,6 @@
+import { denied } from "./core/controls.js";
 import type { Answer } from "./core/decoder.js";
-import { brokerClosed, denied, quote, TicketError } from "./core/errors.js";
+import { brokerClosed, quote, TicketError } from "./core/errors.js";
 import type { Repeatable } from "./core/frames.js";
 import type { Stamp } from "./core/table.js";
 import type { Cluster } from "./net/cluster.js";
@@ -103,7 +104,9 @@ export class Retry implements RepeatableCaller {
       this.#pause(now() + NOT_LEADER_PAUSE_MS);
     } else {
       this.#finish(
-        answer.type === "denied" ? denied([answer.key]) : { answer, leaseEnd, repeated: this.#sentCount > 1 },
+        answer.type === "denied"
+          ? denied([answer.key], answer.explained)
+          : { answer, leaseEnd, repeated: this.#sentCount > 1 },
       );
     }
   }

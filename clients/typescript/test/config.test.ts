@@ -83,6 +83,17 @@ test("a path that names nothing is an error, and selects no other file", async (
   }
 });
 
+test("a token file may have comments, but not only those", async (context) => {
+  const read = async (token: string) => {
+    const here = folderWith(context, { "client.toml": 'addrs = "a"\ntoken_file = "token"', token });
+    return (await (await findConfig(here, {}, {}))()).token;
+  };
+  assert.equal(await read("# rotated\r\n\n  # old\ns3#cret\n \n#"), "s3#cret");
+  for (const text of ["", " \n\t# s3cret\n"]) {
+    await assert.rejects(read(text), { kind: "invalid_input", message: /token_file .* is empty/ });
+  }
+});
+
 test("variables alone are enough", async (context) => {
   const read = await findConfig(undefined, {}, { TICKETING_ADDRS: "a,b" }, folderWith(context, {}));
   assert.deepEqual(await read(), { addrs: "a,b", token: undefined, tls: undefined });

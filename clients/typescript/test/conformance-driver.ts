@@ -5,7 +5,14 @@ import { createHook } from "node:async_hooks";
 import { EventEmitter, once } from "node:events";
 import { createInterface } from "node:readline";
 import { setImmediate, setTimeout } from "node:timers/promises";
-import { InvalidInputError, type KeyState, type Ticket, TicketBroker, TicketError } from "../src/index.js";
+import {
+  InvalidInputError,
+  type KeyState,
+  type Pause,
+  type Ticket,
+  TicketBroker,
+  TicketError,
+} from "../src/index.js";
 import { isTlsWord } from "../src/net/settings.js";
 
 /** Each call has only some of these fields. */
@@ -24,6 +31,7 @@ interface Call {
   key: string;
   keys?: string[];
   limit?: number | null;
+  pool?: boolean;
   weight?: number | null;
   wait_ms: number;
   lease_ms: number | null;
@@ -92,7 +100,13 @@ function keep(id: number, ticket: Ticket): object {
   return { ...ticket.toJSON(), slot: ticket.slot ?? null, domain: ticket.domain ?? null };
 }
 
-function describe({ holders, inUse, waiting, blockedBy }: KeyState): object {
+function describePause(pause: Pause | undefined): object | null {
+  return pause
+    ? { key: pause.key, who: pause.who, reason: pause.reason, until_ms: pause.untilMs ?? 0 }
+    : null;
+}
+
+function describe({ holders, inUse, waiting, blockedBy, pause, poolLimit }: KeyState): object {
   return {
     holders: holders.map(({ token, name, note, shared, slot, weight }) => ({
       token: String(token),
@@ -105,6 +119,8 @@ function describe({ holders, inUse, waiting, blockedBy }: KeyState): object {
     in_use: inUse,
     waiting,
     blocked_by: blockedBy ?? null,
+    pause: describePause(pause),
+    pool_limit: poolLimit ?? null,
   };
 }
 
@@ -123,6 +139,7 @@ async function lock(call: Call, signal: AbortSignal): Promise<object> {
     signal,
     ...(typeof call.weight === "number" && { weight: call.weight }),
   };
+  if (call.pool) return keep(call.id, await broker.semaphore(keys[0] ?? "", { ...options, limit: "pool" }));
   const locking =
     typeof call.limit === "number"
       ? broker.semaphore(keys[0] ?? "", {
@@ -282,8 +299,10 @@ function failure(error: unknown): object {
     };
   }
   if ([error, Object(error).cause].includes(WORK_FAILED)) return { error: "work", message: String(error) };
-  if (error instanceof TicketError)
-    return { error: error.kind, message: error.message, unavailable: error.unavailable };
+  if (error instanceof TicketError) {
+    const { kind, message, unavailable, pause } = error;
+    return { error: kind, message, unavailable, ...(pause && { pause: describePause(pause) }) };
+  }
   return { error: error === DROPPED ? "dropped" : "driver", message: String(error) };
 }
 

@@ -2,10 +2,9 @@
 
 import { isGeneratorFunction } from "node:util/types";
 import { InvalidInputError, quote } from "./errors.js";
-import { KEY_BYTES_MAX, LEASE_S_MAX, TOKEN_LIMIT } from "./frames.js";
+import { KEY_BYTES_MAX, LEASE_S_MAX, LIMIT_MAX, TOKEN_LIMIT } from "./frames.js";
 
 const KEYS_MAX = 16;
-const LIMIT_MAX = 10_000;
 const NOTE_BYTES_MAX = 256;
 
 export function invalid(field: string, value: unknown, range: string): InvalidInputError {
@@ -62,12 +61,15 @@ export function checkExtension({
 
 export function checkLimit(limit: unknown): number {
   if (typeof limit === "number" && Number.isInteger(limit) && limit >= 1 && limit <= LIMIT_MAX) return limit;
-  throw invalid("limit", limit, `an integer from 1 to ${LIMIT_MAX}`);
+  throw invalid("limit", limit, `an integer from 1 to ${LIMIT_MAX}, or "pool"`);
 }
 
-export function checkWeight(weight: unknown, limit: number): number {
-  if (typeof weight === "number" && Number.isInteger(weight) && weight >= 1 && weight <= limit) return weight;
-  throw invalid("weight", weight, `an integer from 1 to the limit of ${limit}`);
+export function checkWeight(weight: unknown, limit: number | "pool"): number {
+  const [highest, name] =
+    limit === "pool" ? [LIMIT_MAX, "the pool's limit"] : [limit, `the limit of ${limit}`];
+  if (typeof weight === "number" && Number.isInteger(weight) && weight >= 1 && weight <= highest)
+    return weight;
+  throw invalid("weight", weight, `an integer from 1 to ${name}`);
 }
 
 /** Returns the slots of a ticket that the application has made, in rising order. */

@@ -1,4 +1,5 @@
 import { isWireAddress } from "./address.js";
+import type { Details, Explained } from "./controls.js";
 import { malformed, quote } from "./errors.js";
 import { EXCLUSIVE, KEY_BYTES_MAX, SHARED, TOKEN_LIMIT } from "./frames.js";
 import { withJson } from "./json.js";
@@ -8,6 +9,8 @@ interface Echo {
   /** The owner, fencing token or inspection id of the request. */
   readonly id: bigint;
   readonly key: string;
+  /** The session adds this from the explanations that preceded the reply. */
+  readonly explained?: Explained;
 }
 
 export interface Grant extends Echo {
@@ -55,7 +58,16 @@ export interface Members {
   readonly addresses: readonly string[];
 }
 
-export type Reply = Answer | Notice | Members;
+/** The cause of the next reply to a request. It answers nothing itself. */
+export interface Explanation {
+  readonly type: "explanation";
+  readonly id: bigint;
+  /** A later release may send causes that this one does not know. */
+  readonly cause: string;
+  readonly details: Details;
+}
+
+export type Reply = Answer | Notice | Members | Explanation;
 
 interface Layout {
   readonly fieldBytes: number;
@@ -70,6 +82,7 @@ const NOTICE_BYTES_MAX = 120;
 const MEMBERS_MAX = 15;
 /** With its opcode and newline, the frame has at most 2,048 bytes. */
 const MEMBERS_BYTES_MAX = 2046;
+const EXPLANATION_BYTES_MAX = 2048;
 const HOLDER_FIELDS = 9;
 const MASK_DIGITS_MAX = 2500;
 
@@ -155,6 +168,13 @@ function readMembers(_bytes: Buffer, _at: number, text: string): Members {
   return { type: "members", addresses };
 }
 
+function readExplanation(bytes: Buffer, at: number, text: string): Explanation {
+  const [cause = "", key = "", digits = "", who = "", reason] = text.split("\r");
+  if (reason === undefined || !/^\d{1,18}$/.test(digits)) throw malformed(`the explanation ${quote(text)}`);
+  const details = { key, number: Number(digits), who, reason };
+  return { type: "explanation", id: bytes.readBigUInt64BE(at), cause, details };
+}
+
 function decimal(text: string | undefined): bigint {
   if (text === undefined || !/^\d{1,20}$/.test(text) || BigInt(text) >> 64n) {
     throw malformed(`a key state with the number ${quote(text)}`);
@@ -228,6 +248,7 @@ const LAYOUTS: Readonly<Record<string, Layout>> = {
   X: plain("extended"),
   N: plain("notHeld"),
   S: { fieldBytes: 8, textBytesMax: STATE_BYTES_MAX, read: readState },
+  Z: { fieldBytes: 8, textBytesMax: EXPLANATION_BYTES_MAX, read: readExplanation },
   L: notice("leader", isWireAddress),
   M: notice("moved", isWireAddress),
   O: { fieldBytes: 0, textBytesMax: MEMBERS_BYTES_MAX, read: readMembers },

@@ -1,5 +1,5 @@
 import { jsonFields, ownJson } from "./json.js";
-import type { KeyState } from "./state.js";
+import type { KeyState, Pause } from "./state.js";
 
 /** Why a call failed. Every library of the service uses the same kinds. */
 export type ErrorKind =
@@ -28,13 +28,16 @@ export class TicketError extends Error {
   readonly unavailable: boolean;
   /** The status with which a web service should answer: 423, 429, 503, or 500 for a mistake in the program or its settings. */
   declare httpStatus: number;
+  /** Present if a `timeout` or `busy` is due to an operator's pause. */
+  declare readonly pause?: Pause;
 
   constructor(
     readonly kind: ErrorKind,
     message: string,
-    options?: { cause?: unknown; unavailable?: boolean },
+    options?: { cause?: unknown; unavailable?: boolean; pause?: Pause },
   ) {
     super(message, options);
+    if (options?.pause) this.pause = options.pause;
     this.unavailable = options?.unavailable ?? kind === "not_connected";
   }
 
@@ -109,7 +112,7 @@ export class LockTimeoutError extends TicketError {
   constructor(
     message: string,
     readonly state?: KeyState,
-    options?: { unavailable?: boolean },
+    options?: { unavailable?: boolean; pause?: Pause },
   ) {
     super("timeout", message, options);
   }
@@ -163,12 +166,4 @@ export function refuseLateLock(): TicketError {
   const error = brokerClosed();
   refusedLate.add(error);
   return error;
-}
-
-export function denied(keys: readonly string[]): TicketError {
-  return new TicketError(
-    "denied",
-    `access to ${keys.map(quote).join(", ")} was denied: a key is outside the client token's prefixes; ` +
-      "use another key, or ask an operator to widen the token",
-  );
 }

@@ -8,6 +8,10 @@ export const TOKEN_LIMIT = 1n << 62n;
 export const EXCLUSIVE = 0;
 /** The `limit` of a reader. */
 export const SHARED = 65_535;
+/** The highest `limit`, which is also that of a request for a pool. */
+export const LIMIT_MAX = 10_000;
+/** The `limit` of a conflict if the pool does not exist. */
+export const NO_POOL = 65_535;
 /** The version that makes the leader answer an inspection at once. */
 export const AT_ONCE = (1n << 64n) - 1n;
 /** Added to the token of an inspection, this asks for weights. */
@@ -42,9 +46,11 @@ export function encodeOptions(
   held: readonly bigint[],
   note: string,
   weight = 1,
+  pool = false,
 ): string {
   const words = held.map((token) => `h${token}`);
   if (weight > 1) words.push(`c${weight}`);
+  if (pool) words.push("p");
   if (otherLimits) words.unshift("o");
   if (note) words.push(`n${note}`);
   return words.join(" ");
@@ -105,6 +111,11 @@ export function encodeHello(name: string): Buffer {
 /** Asks the node to answer `F` instead of `T` when a queue is too long. */
 export function encodeReadsQueueFull(): Buffer {
   return frame("F", 0, "");
+}
+
+/** Asks the node to send `Z` before a reply that has a cause. */
+export function encodeReadsExplanations(): Buffer {
+  return frame("Z", 0, "");
 }
 
 /** Asks for the members' addresses, now and after each change. A node without a cluster ID would close the session. */

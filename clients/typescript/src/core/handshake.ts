@@ -15,6 +15,8 @@ export interface Banner {
   readonly supported: boolean;
   /** Whether the node has known no serving leader for 2 s. */
   readonly leaderless: boolean;
+  /** Whether the node knows pools, and can explain its replies. */
+  readonly explains: boolean;
   /** Absent until the node is a member. */
   readonly domain: Domain | undefined;
   /** The address that the node advertises, which leader hints use. Empty only if it is not supported. */
@@ -52,6 +54,7 @@ export function parseBanner(line: string): Banner {
   return {
     supported: node !== undefined && FEATURES.every((flag) => fields.includes(flag)),
     leaderless: fields.includes("o"),
+    explains: fields.includes("p"),
     domain,
     node: node ?? "",
     clusterId,

@@ -20,6 +20,16 @@ export interface Holder {
   readonly weight?: number;
 }
 
+/** An operator's pause of a key. A paused key grants nothing new, but its holders and waiters stay. */
+export interface Pause {
+  readonly key: string;
+  /** Who has paused the key. It may be empty, like the reason. */
+  readonly who: string;
+  readonly reason: string;
+  /** The Unix time in milliseconds at which the pause ends, unless it lasts until an operator resumes the key. */
+  readonly untilMs: number | undefined;
+}
+
 /** What the leader knows about a key. */
 export interface KeyState {
   readonly key: string;
@@ -33,4 +43,8 @@ export interface KeyState {
   readonly waiting: number;
   /** For a free key with waiters: the held key that they wait for. */
   readonly blockedBy: string | undefined;
+  /** Present while the key is paused. */
+  readonly pause?: Pause;
+  /** The pool's limit, if the key is the name of a pool. */
+  readonly poolLimit?: number;
 }

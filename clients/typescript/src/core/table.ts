@@ -1,4 +1,5 @@
-import type { Answer, Grant } from "./decoder.js";
+import { type Explained, isCause } from "./controls.js";
+import type { Answer, Explanation, Grant } from "./decoder.js";
 import { malformed } from "./errors.js";
 import { EXCLUSIVE, type Repeatable, SHARED } from "./frames.js";
 import { extensionEnd, isPossibleWait } from "./lease.js";
@@ -45,6 +46,7 @@ export class RequestTable<A, R> {
   readonly #acquires = new Map<bigint, SentAcquire<A>>();
   readonly #repeatables = new Map<bigint, SentRepeatable<R>[]>();
   #repeatableCount = 0;
+  readonly #explained = new Map<bigint, Explained>();
   // A cancelled acquire may or may not get a reply of its own, so its key is kept for two generations.
   #abandoned = new Map<bigint, string>();
   #abandonedEarlier = new Map<bigint, string>();
@@ -88,12 +90,27 @@ export class RequestTable<A, R> {
     const sent = this.#acquires.get(owner);
     if (!sent) return;
     this.#acquires.delete(owner);
+    this.#explained.delete(owner);
     if (now - this.#generationAt > GENERATION_MS || this.#abandoned.size >= GENERATION_SIZE) {
       this.#abandonedEarlier = this.#abandoned;
       this.#abandoned = new Map();
       this.#generationAt = now;
     }
     this.#abandoned.set(owner, sent.key);
+  }
+
+  /** Keeps an explanation for the next reply to its open acquire or inspection. It ignores any other. */
+  explain({ id, cause, details }: Explanation): void {
+    const open = this.#acquires.has(id) || this.#repeatables.get(id)?.[0]?.request.op === "inspect";
+    if (open && isCause(cause)) this.#explained.set(id, { ...this.#explained.get(id), [cause]: details });
+  }
+
+  /** Returns the answer with its explanations, which no later answer gets. */
+  withExplanations(answer: Answer): Answer {
+    const explained = this.#explained.size > 0 ? this.#explained.get(answer.id) : undefined;
+    if (!explained) return answer;
+    this.#explained.delete(answer.id);
+    return { ...answer, explained };
   }
 
   /** Removes the request that `answer` belongs to. Throws a `protocol` error, and removes nothing, if none fits. */

@@ -138,7 +138,9 @@ async function readClientFile(file: string): Promise<FoundSettings> {
 
 async function readToken(file: string): Promise<string> {
   try {
-    return (await readText(file)).replace(/\n+$/, "");
+    const lines = (await readText(file)).split("\n").filter((line) => !/^(?:#|$)/.test(trim(line)));
+    if (lines.length === 0) throw new Error("it is empty, apart from blank lines and comments");
+    return lines.join("\n");
   } catch (cause) {
     throw new Error(`cannot read its token_file ${file}: ${messageOf(cause)}`, { cause });
   }

@@ -6,6 +6,7 @@ import {
   AT_ONCE,
   encodeClockSample,
   encodeMembersRequest,
+  encodeReadsExplanations,
   encodeReadsQueueFull,
   encodeRepeatable,
   READS_WEIGHTS,
@@ -113,6 +114,7 @@ export class Session {
     this.#table = new RequestTable(roundTripMs);
     this.#write(hello, this.openedAt);
     this.#write(encodeReadsQueueFull(), this.openedAt);
+    if (banner.explains) this.#write(encodeReadsExplanations(), this.openedAt);
     if (this.clusterId) this.#write(encodeMembersRequest(), this.openedAt);
     this.#write(encodeClockSample(this.openedAt), this.openedAt);
     this.#watchdog.set(this.openedAt + DOUBT_MS);
@@ -286,8 +288,10 @@ export class Session {
   }
 
   #take(reply: Reply, time: number): void {
-    if ("id" in reply) {
-      this.#answer(reply, time);
+    if (reply.type === "explanation") {
+      this.#table.explain(reply);
+    } else if ("id" in reply) {
+      this.#answer(this.#table.withExplanations(reply), time);
     } else if (reply.type === "keepAlive") {
       // An early keep-alive proves only one direction. A node gives up on a connection that is dead in the other.
       if (this.#overdueAt !== undefined && time - this.#overdueAt >= DOUBT_MS) this.#overdueAt = undefined;

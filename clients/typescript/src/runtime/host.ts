@@ -15,8 +15,14 @@ const outside: typeof globalThis = runInThisContext("globalThis");
 
 export const { setTimeout, clearTimeout, setImmediate } = timers;
 export const { nextTick } = outside.process;
-export const wallMs = outside.Date.now;
+const RealDate = outside.Date;
+export const wallMs = RealDate.now;
 export const monotonicMs = performance.now.bind(performance);
+
+/** Formats a Unix time in milliseconds. A time beyond the range of dates becomes the last one. */
+export function isoTime(ms: number): string {
+  return new RealDate(Math.min(ms, 8.64e15)).toISOString();
+}
 
 const background = new AsyncResource("ticketing");
 

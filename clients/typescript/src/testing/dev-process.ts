@@ -12,6 +12,12 @@ const REMEDY =
   "ticketing_server wheel (Linux or macOS), or set TICKETING_TEST_CONFIG to the client.toml of a running node. " +
   "See docs/guides/testing.md.";
 
+export type Request =
+  | { readonly command: "stop" | "start" }
+  | { readonly command: "set_pool"; readonly name: string; readonly limit: number }
+  | { readonly command: "pause"; readonly key: string; readonly reason: string }
+  | { readonly command: "resume"; readonly key: string };
+
 interface Reply {
   readonly config?: string;
   readonly error?: { readonly message: string };
@@ -55,10 +61,10 @@ export class DevProcess {
   }
 
   /** Commands run one at a time, in the order of the calls. */
-  command(command: "stop" | "start"): Promise<unknown> {
+  command(request: Request, action: string): Promise<unknown> {
     const send = () => {
-      this.#child.stdin.write(`${JSON.stringify({ command })}\n`);
-      return this.#read((problem) => `cannot ${command} the test node: ${problem}`);
+      this.#child.stdin.write(`${JSON.stringify(request)}\n`);
+      return this.#read((problem) => `cannot ${action} the test node: ${problem}`);
     };
     this.#lastCommand = this.#lastCommand.then(send, send);
     return this.#lastCommand;

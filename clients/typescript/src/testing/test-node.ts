@@ -5,7 +5,7 @@ import { messageOf, quote, TicketError } from "../core/errors.js";
 import { findConfig } from "../net/config.js";
 import type { ConnectionSettings } from "../net/settings.js";
 import type { BrokerOptions } from "../options.js";
-import { DevProcess } from "./dev-process.js";
+import { DevProcess, type Request } from "./dev-process.js";
 
 const VARIABLE = "TICKETING_TEST_CONFIG";
 const CONNECT_MS = 10_000;
@@ -20,7 +20,7 @@ export interface TestNode extends AsyncDisposable {
   readonly config: string;
   /** The node's addresses, client token and TLS mode. */
   readonly settings: ConnectionSettings;
-  /** True if `TICKETING_TEST_CONFIG` named the node. `stop` and `start` then fail. */
+  /** True if `TICKETING_TEST_CONFIG` named the node. `stop`, `start`, `setPool`, `pause` and `resume` then fail. */
   readonly external: boolean;
   /** Connects another broker, which `close` closes too. */
   newBroker(options?: TestBrokerOptions): Promise<TicketBroker>;
@@ -29,6 +29,12 @@ export interface TestNode extends AsyncDisposable {
    * release, so call `ticket.extend()` to abort its signal now. Rejects if nobody holds the key.
    */
   expire(key: string): Promise<bigint>;
+  /** Creates a pool or changes its limit, as `ticketing pool set` does. */
+  setPool(name: string, limit: number): Promise<void>;
+  /** Pauses a key until `resume`, as `ticketing locks pause` does. The reason must not be empty. */
+  pause(key: string, reason: string): Promise<void>;
+  /** Ends the pause of a key. */
+  resume(key: string): Promise<void>;
   /** Stops the node, so that calls fail with `unavailable`. */
   stop(): Promise<void>;
   /** Starts the node again at the same address, and waits until its brokers have reconnected. */
@@ -51,12 +57,14 @@ export async function startTestNode(): Promise<TestNode> {
     await Promise.all(brokers.map((broker) => broker.close()));
     await dev?.close();
   };
-  const command = async (name: "stop" | "start") => {
-    if (dev) return dev.command(name);
-    throw new Error(
-      `cannot stop or start the node that ${VARIABLE} names, because this test did not start it. ` +
-        "Unset the variable, or skip this test.",
-    );
+  const command = async (request: Request, action = "stop or start") => {
+    if (!dev) {
+      throw new Error(
+        `cannot ${action} the node that ${VARIABLE} names, because this test did not start it. ` +
+          "Unset the variable, or skip this test.",
+      );
+    }
+    await dev.command(request, action);
   };
 
   try {
@@ -79,11 +87,12 @@ export async function startTestNode(): Promise<TestNode> {
       external: !dev,
       newBroker,
       expire: (key) => expire(operator, key),
-      async stop() {
-        await command("stop");
-      },
+      setPool: (name, limit) => command({ command: "set_pool", name, limit }, "set a pool on"),
+      pause: (key, reason) => command({ command: "pause", key, reason }, "pause a key on"),
+      resume: (key) => command({ command: "resume", key }, "resume a key on"),
+      stop: () => command({ command: "stop" }),
       async start() {
-        await command("start");
+        await command({ command: "start" });
         await Promise.all(brokers.map(reconnected));
       },
       close,

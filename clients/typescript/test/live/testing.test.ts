@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import type { TicketError } from "../../src/index.js";
 import { startTestNode } from "../../src/testing/index.js";
 import { runProgram } from "./program.js";
 
@@ -65,4 +66,21 @@ test("a node works if the date was set in the past before the library was loaded
     await broker.close();
     console.log(await (await startTestNode()).broker.withLock("past", () => Date.now()))`;
   assert.equal(await runProgram(program, "--import", "data:text/javascript,Date.now = () => 0"), "0");
+});
+
+test("a test can create a pool, and pause a key", async () => {
+  await using node = await startTestNode();
+  const { broker } = node;
+  await node.setPool("gpu", 3);
+  await using ticket = await broker.semaphore("gpu", { limit: "pool", weight: 2 });
+  const state = await broker.inspect("gpu");
+  assert.deepEqual([ticket.slots, state.poolLimit], [[0, 1], 3]);
+  assert.doesNotMatch(JSON.stringify(state.holders.map(({ limit }) => limit)), /10000/);
+  await node.pause("deploy", "incident");
+  await assert.rejects(broker.tryLock("deploy"), (error: TicketError) => {
+    assert.deepEqual([error.kind, JSON.parse(JSON.stringify(error)).pause.reason], ["busy", "incident"]);
+    return true;
+  });
+  await node.resume("deploy");
+  assert.ok(await (await broker.tryLock("deploy"))?.release());
 });
