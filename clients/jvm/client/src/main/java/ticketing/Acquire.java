@@ -35,6 +35,9 @@ final class Acquire extends Request {
   /** Whether the call continues a lock that is held, so that a drain lets it through. */
   boolean replacesLease;
 
+  /** What the leader has said about the reply to the latest request. */
+  Explained explained = Explained.NONE;
+
   private final LockRequest request;
   private final Origin origin;
   private final long began;
@@ -268,6 +271,7 @@ final class Acquire extends Request {
     number = target.window.write(now);
     session = target;
     owner = engine.newId();
+    explained = Explained.NONE;
     sentAt = now;
     startLimit();
     replyDue = now + wireWait * Time.SECOND + REPLY_GRACE;
@@ -393,8 +397,9 @@ final class Acquire extends Request {
 
   /** A leader that has just lost its majority refuses a try-lock as a quota would. */
   private void busy(Session from) {
-    if (wait != 0) {
-      fail(TicketException.busy(name()));
+    TicketException known = explained.refusal(request.weight);
+    if (known != null || wait != 0) {
+      fail(known == null ? TicketException.busy(name()) : known);
       return;
     }
     wakeAt(Time.NEVER);
@@ -451,8 +456,11 @@ final class Acquire extends Request {
         if (wait != 0) {
           from.served(timers.now);
         }
+        Pause pause = explained.pause();
         if (partial) {
           dispatch();
+        } else if (pause != null) {
+          fail(Explained.paused(Kind.TIMEOUT, pause));
         } else {
           timeOut(null);
         }
@@ -460,23 +468,29 @@ final class Acquire extends Request {
       case 'V' -> redirect();
       case 'B' -> busy(from);
       case 'F' -> fail(TicketException.queueFull(name()));
-      case 'D' -> fail(TicketException.denied(name()));
+      case 'D' -> fail(explained.denied(name()));
       case 'U' -> fail(unsupported());
-      default -> {
-        String use =
-            reply.opcode() == 'K'
-                ? "with another limit"
-                : reply.limit() == 0 ? "as a lock" : "with limit " + reply.limit();
-        fail(
-            new TicketException(
-                Kind.CONFLICT,
-                "cannot lock '"
-                    + name()
-                    + "': it is in use "
-                    + use
-                    + "; use the same limit everywhere, or another name"));
-      }
+      default -> fail(new TicketException(Kind.CONFLICT, conflict(reply)));
     }
+  }
+
+  private String conflict(Reply reply) {
+    if (request.usesPool && reply.limit() == Wire.NO_POOL) {
+      return "there is no pool '"
+          + name()
+          + "'; an operator creates it with `ticketing pool set "
+          + name()
+          + " --limit N`, or state a limit";
+    }
+    String use =
+        reply.opcode() == 'K'
+            ? "with another limit"
+            : reply.limit() == 0 ? "as a lock" : "with limit " + reply.limit();
+    return "cannot lock '"
+        + name()
+        + "': it is in use "
+        + use
+        + "; use the same limit everywhere, or another name";
   }
 
   private void granted(Session from, Reply reply) {
@@ -672,7 +686,7 @@ final class Acquire extends Request {
     } else if (state == null) {
       explain(0);
     } else {
-      explained(0, state);
+      nameObstacle(0, state);
     }
   }
 
@@ -680,10 +694,10 @@ final class Acquire extends Request {
   private void explain(int index) {
     inspect(
         engine.explanations.stateOf(request.keys.get(index), began),
-        (state, error) -> explained(index, state));
+        (state, error) -> nameObstacle(index, state));
   }
 
-  private void explained(int index, @Nullable KeyState state) {
+  private void nameObstacle(int index, @Nullable KeyState state) {
     String obstacle = state == null ? null : Explanations.obstacle(request, state);
     if (obstacle == null && state != null && index + 1 < request.keys.size()) {
       explain(index + 1);
@@ -701,6 +715,13 @@ final class Acquire extends Request {
   }
 
   private TicketException unsupported() {
+    if (request.usesPool) {
+      return new TicketException(
+          Kind.UNSUPPORTED,
+          "cannot lock '"
+              + name()
+              + "': pools need a finished upgrade; an operator runs `ticketing finish-upgrade`");
+    }
     String cause =
         request.weight > 1
             ? "weights need a finished upgrade to 2.0: upgrade every node, then run 'ticketing finish-upgrade'"

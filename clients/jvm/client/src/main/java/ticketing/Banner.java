@@ -10,12 +10,14 @@ import org.jspecify.annotations.Nullable;
  *
  * @param supported whether the server has every feature that this library needs
  * @param inOutage whether the node has known no serving leader for 2 s
+ * @param explains whether the node knows pools, and can explain its replies
  * @param node the node's own client address
  * @param clusterId null if the node's configuration has none
  */
 record Banner(
     boolean supported,
     boolean inOutage,
+    boolean explains,
     @Nullable Domain domain,
     String node,
     @Nullable String clusterId,
@@ -42,6 +44,7 @@ record Banner(
     return new Banner(
         node != null && fields.containsAll(List.of("x", "w", "r", "i", "m", "f", "c")),
         fields.contains("o"),
+        fields.contains("p"),
         domain == null ? null : new Domain(domain, firstToken(domain), fields.contains("s")),
         node == null ? "" : node,
         value(fields, "u=", "cluster ID", ClusterIdentity::isId),

@@ -21,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Supplier;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
@@ -176,9 +177,13 @@ final class ConfigFile implements Supplier<Access.Settings> {
     if (!inline.isEmpty()) {
       throw invalid("it has both token and token_file");
     }
-    String secret = text(path.resolveSibling(name)).replaceFirst("\n+\\z", "");
-    if (Access.trim(secret).isEmpty()) {
-      throw invalid("its token_file is empty");
+    String secret =
+        text(path.resolveSibling(name))
+            .lines()
+            .filter(line -> !Access.trim(line).isEmpty() && !Access.trim(line).startsWith("#"))
+            .collect(Collectors.joining("\n"));
+    if (secret.isEmpty()) {
+      throw invalid("its token_file is empty, apart from blank lines and comments");
     }
     return secret;
   }

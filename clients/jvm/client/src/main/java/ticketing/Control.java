@@ -176,7 +176,7 @@ final class Control extends Request {
           session.attempts.remove(reply.id());
         }
         if (opcode == 'D') {
-          control.fail(TicketException.denied(control.key));
+          control.fail(Explained.NONE.denied(control.key));
         } else if (!control.done) {
           control.held = opcode != 'N';
           control.ambiguous = !attempt.first();

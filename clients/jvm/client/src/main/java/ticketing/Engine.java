@@ -200,6 +200,9 @@ final class Engine {
     pool.opened(session);
     shell.write(session, Wire.hello(name));
     shell.write(session, Wire.readsQueueFull());
+    if (session.explains) {
+      shell.write(session, Wire.readsExplanations());
+    }
     if (session.clusterId != null) {
       shell.write(session, Wire.members());
     }
@@ -246,6 +249,7 @@ final class Engine {
         pool.hinted(session, reply.text());
       }
       case 'O' -> pool.listed(session, reply.members());
+      case 'Z' -> explain(session, reply.id(), Explained.Details.parse(reply.text()));
       case 'M' -> {
         session.handedOver = true;
         pool.beginHandover(session);
@@ -265,6 +269,18 @@ final class Engine {
         session.overdueAt = Time.NEVER;
         match(session, reply);
       }
+    }
+  }
+
+  /** Keeps an explanation for the next reply to its open request, if there is one. */
+  private static void explain(Session session, long id, Explained.Details details) {
+    Acquire acquire = session.acquires.get(id);
+    if (acquire != null) {
+      acquire.explained = acquire.explained.with(details);
+    }
+    Inspection inspection = session.inspections.get(id);
+    if (inspection != null) {
+      inspection.explained = inspection.explained.with(details);
     }
   }
 

@@ -77,11 +77,11 @@ final class Explanations {
             + holder.held().toMillis()
             + " ms";
     if (request.isPermit() && (request.weight > 1 || state.inUse() != state.holderCount())) {
+      int limit = request.usesPool ? state.poolLimit().orElse(0) : request.limit;
       return held
           + ", with "
           + state.inUse()
-          + " of "
-          + request.limit
+          + (limit == 0 ? "" : " of " + limit)
           + " permits in use, and the call needs "
           + request.weight;
     }

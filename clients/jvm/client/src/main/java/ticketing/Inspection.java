@@ -21,6 +21,9 @@ class Inspection extends Request {
   /** The slots of the grant that the token names, once the result is there. */
   List<Integer> slots = List.of();
 
+  /** What the leader has said about the reply to the latest request. */
+  Explained explained = Explained.NONE;
+
   /** The session on which this call has left its request open. */
   private @Nullable Session left;
 
@@ -82,6 +85,7 @@ class Inspection extends Request {
   private void await(Session target, long request) {
     session = target;
     id = request;
+    explained = Explained.NONE;
     target.inspections.put(id, this);
     timers.set(this, Math.min(deadline, timers.now + REPLY));
   }
@@ -111,7 +115,7 @@ class Inspection extends Request {
 
   void replied(Session from, Reply reply) throws ProtocolException {
     char opcode = reply.opcode();
-    KeyState state = opcode == 'S' ? reply.state() : null;
+    KeyState state = opcode == 'S' ? reply.state().with(explained) : null;
     if ("SVBD".indexOf(opcode) < 0 || !key.equals(state == null ? reply.text() : state.key())) {
       throw new ProtocolException("a reply does not fit its inspection");
     }
@@ -128,7 +132,7 @@ class Inspection extends Request {
       end();
       result.complete(state);
     } else if (opcode == 'D') {
-      fail(TicketException.denied(key));
+      fail(explained.denied(key));
     } else if (opcode == 'B' && deadline != Time.NEVER) {
       fail(TicketException.busy(key));
     } else {

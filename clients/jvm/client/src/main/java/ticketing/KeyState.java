@@ -15,6 +15,8 @@ import org.jspecify.annotations.Nullable;
  * @param blockedBy for a free key, the held key that its waiters wait for
  * @param holders the oldest 64 holders
  * @param inUse the permits in use, which is the sum of the weights of all holders
+ * @param pause the key's pause, or null
+ * @param poolLimit the pool's limit, if the key is the name of a pool
  */
 public record KeyState(
     String key,
@@ -23,7 +25,34 @@ public record KeyState(
     int waiting,
     @Nullable String blockedBy,
     List<Holder> holders,
-    int inUse) {
+    int inUse,
+    @Nullable Pause pause,
+    OptionalInt poolLimit) {
+  /** Creates the state of a key that is neither paused nor a pool. */
+  public KeyState(
+      String key,
+      long version,
+      int holderCount,
+      int waiting,
+      @Nullable String blockedBy,
+      List<Holder> holders,
+      int inUse) {
+    this(key, version, holderCount, waiting, blockedBy, holders, inUse, null, OptionalInt.empty());
+  }
+
+  KeyState with(Explained explained) {
+    return new KeyState(
+        key,
+        version,
+        holderCount,
+        waiting,
+        blockedBy,
+        holders,
+        inUse,
+        explained.pause(),
+        explained.poolLimit());
+  }
+
   /**
    * One grant of a key.
    *

@@ -19,6 +19,10 @@ import org.jspecify.annotations.Nullable;
 public final class LockRequest {
   final List<String> keys;
   final int limit;
+
+  /** Whether the cluster knows the limit. The field above is then only a value for the wire. */
+  boolean usesPool;
+
   int weight = 1;
   @Nullable Duration maxWait;
 
@@ -68,10 +72,20 @@ public final class LockRequest {
 
   /** Asks for one of the 1 to 10,000 permits of a semaphore. {@link #withWeight} asks for more. */
   public static LockRequest permit(String name, int limit) {
-    if (limit < 1 || limit > 10_000) {
+    if (limit < 1 || limit > Wire.LIMIT_MAX) {
       throw new InvalidInputException("limit", limit, "from 1 to 10000");
     }
     return checked(List.of(name), limit);
+  }
+
+  /**
+   * Asks for a permit of a pool, which is a semaphore whose limit an operator has stored with
+   * {@code ticketing pool set}. {@link #withWeight} asks for more. The call fails with the kind
+   * {@code CONFLICT} if there is no such pool, and {@code BUSY} if the pool is too small for the
+   * weight.
+   */
+  public static LockRequest pool(String name) {
+    return permit(name, Wire.LIMIT_MAX).with(copy -> copy.usesPool = true);
   }
 
   /**
@@ -86,7 +100,8 @@ public final class LockRequest {
       throw new InvalidInputException("weight", permits, "absent, except for a semaphore's permit");
     }
     if (permits < 1 || permits > limit) {
-      throw new InvalidInputException("weight", permits, "from 1 to the limit of " + limit);
+      String highest = usesPool ? "the pool's limit" : "the limit of " + limit;
+      throw new InvalidInputException("weight", permits, "from 1 to " + highest);
     }
     return with(copy -> copy.weight = permits);
   }
@@ -145,8 +160,9 @@ public final class LockRequest {
 
   /** Sets whether a permit queues, instead of failing, while its semaphore has another limit. */
   public LockRequest withOtherLimits(boolean allow) {
-    if (allow && !isPermit()) {
-      throw new InvalidInputException("allow_other_limits", true, "false, except for a permit");
+    if (allow && (!isPermit() || usesPool)) {
+      throw new InvalidInputException(
+          "allow_other_limits", true, "false, except for a permit with a limit");
     }
     return with(copy -> copy.otherLimits = allow);
   }
@@ -254,6 +270,7 @@ public final class LockRequest {
 
   private LockRequest with(Consumer<LockRequest> change) {
     LockRequest copy = new LockRequest(keys, limit);
+    copy.usesPool = usesPool;
     copy.weight = weight;
     copy.maxWait = maxWait;
     copy.maxWaiting = maxWaiting;

@@ -27,7 +27,7 @@ final class Once extends Request {
   private final long began;
   private final long deadline;
   private final long holdEnds;
-  private boolean marked;
+  private @Nullable Marker mark;
   private @Nullable Acquire attempt;
   private @Nullable Control cancel;
   private @Nullable TicketException lastError;
@@ -73,7 +73,7 @@ final class Once extends Request {
     }
     Duration left = Marker.leaseFor(holdEnds - timers.now);
     attempt =
-        marked
+        mark != null
             ? new Acquire(engine, job, origin, timers.now, false)
             : new Acquire(engine, marker.withLease(left), Origin.SILENT, timers.now, false);
     attempt.result.whenComplete((lease, error) -> {
@@ -87,7 +87,7 @@ final class Once extends Request {
   }
 
   private void granted(Lease lease) {
-    if (marked) {
+    if (mark != null) {
       end();
       if (!result.complete(Optional.of(lease))) {
         lease.release(false);
@@ -96,19 +96,26 @@ final class Once extends Request {
       lease.release(false);
       fail(tooLate());
     } else {
-      marked = true;
-      Marker.keep(lease, holdEnds);
+      mark = Marker.keep(lease, holdEnds);
       dispatch();
     }
   }
 
   private void failed(TicketException error) {
     Kind kind = error.kind();
-    if (error.isTaken()) {
+    Pause pause = error.pause().orElse(null);
+    if (pause != null) {
+      if (mark != null) {
+        mark.free(); // Other hosts must not skip a run that nobody has made.
+      }
+      fail(
+          Explained.paused(
+              Kind.BUSY, new Pause(job.key(), pause.who(), pause.reason(), pause.until())));
+    } else if (error.isTaken()) {
       warnIfNoHostRuns();
       end();
       result.complete(Optional.empty());
-    } else if (kind == Kind.INSUFFICIENT_LEASE && !marked) {
+    } else if (kind == Kind.INSUFFICIENT_LEASE && mark == null) {
       fail(tooLate());
     } else if (error.isUnavailable()
         || kind == Kind.BUSY
@@ -124,7 +131,7 @@ final class Once extends Request {
   }
 
   private void warnIfNoHostRuns() {
-    if (marked) {
+    if (mark != null) {
       engine.shell.log(
           Level.WARNING,
           "no host runs '"

@@ -46,7 +46,7 @@ record Reply(
     int header =
         switch (opcode) {
           case 'L', 'M', 'E', 'O' -> 0;
-          case 'T', 'B', 'F', 'V', 'K', 'U', 'R', 'X', 'N', 'D', 'S' -> 8;
+          case 'T', 'B', 'F', 'V', 'K', 'U', 'R', 'X', 'N', 'D', 'S', 'Z' -> 8;
           case 'J' -> 10;
           case 'G', 'Y' -> 20;
           case 'P' -> 24;
@@ -57,6 +57,7 @@ record Reply(
         switch (opcode) {
           case 'S' -> 32 * 1024;
           case 'O' -> MEMBERS_BYTES_MAX;
+          case 'Z' -> 2048;
           case 'Y' -> 128 + 1 + MASK_DIGITS_MAX;
           default -> 128;
         };
@@ -82,7 +83,7 @@ record Reply(
         switch (opcode) {
           case 'L', 'M' -> Wire.isAddress(text);
           case 'O' -> areMembers(words(text));
-          case 'E', 'S' -> !text.isEmpty();
+          case 'E', 'S', 'Z' -> !text.isEmpty();
           case 'Y' -> Wire.isKey(text) && Wire.isToken(token) && slots.size() > 1;
           default -> Wire.isKey(text) && (!grant || Wire.isToken(token));
         };

@@ -27,6 +27,7 @@ final class Session {
   /** Whether the node had only just lost its leader, if it named none when the session opened. */
   final boolean recentlyLed;
 
+  final boolean explains;
   final long openedAt;
   final Window window;
   final Map<Long, Acquire> acquires = new LinkedHashMap<>();
@@ -76,6 +77,7 @@ final class Session {
     this.slot = slot;
     node = banner.node();
     domain = banner.domain();
+    explains = banner.explains();
     clusterId = banner.clusterId();
     recentlyLed = domain != null && !banner.inOutage();
     window = new Window(roundTrip);

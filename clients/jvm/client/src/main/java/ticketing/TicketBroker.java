@@ -88,7 +88,8 @@ public final class TicketBroker implements AutoCloseable {
    * leader says that the key is taken, or if the call is not allowed to queue.
    *
    * @throws TicketException that {@link TicketException#isUnavailable} if no leader answers. The
-   *     call waits and repeats through a planned change of leader, for about a second.
+   *     call waits and repeats through a planned change of leader, for about a second. A try of a
+   *     paused key fails with the kind {@code BUSY} and a {@link TicketException#pause}.
    */
   public Optional<Ticket> tryLock(LockRequest request) throws InterruptedException {
     try {
@@ -163,7 +164,8 @@ public final class TicketBroker implements AutoCloseable {
    *     schedule's interval
    * @return true if the job ran, and false if the call skipped it
    * @throws TicketException that {@link TicketException#isUnavailable} if an outage lasts for half
-   *     of the hold, or of kind {@code LEASE_LOST} if the lease ended during the job
+   *     of the hold, of kind {@code BUSY} if the key is paused, or of kind {@code LEASE_LOST} if
+   *     the lease ended during the job
    * @throws InvalidInputException if the request or the hold is unsuitable
    * @throws E if the job throws it
    */

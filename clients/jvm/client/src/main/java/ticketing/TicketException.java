@@ -1,6 +1,7 @@
 package ticketing;
 
 import java.util.Locale;
+import java.util.Optional;
 import org.jspecify.annotations.Nullable;
 
 /** A call failed. The {@link #kind() kind} is the same in every ticketing library. */
@@ -14,7 +15,10 @@ public class TicketException extends RuntimeException {
      * {@link LockRequest#withMaxWaiting} or the leader refuses to queue gets this kind at once.
      */
     TIMEOUT,
-    /** An overloaded broker, a quota, a capacity limit or a clock check refused the call. */
+    /**
+     * An overloaded broker, a quota, a capacity limit, a clock check, a pause or too small a pool
+     * refused the call.
+     */
     BUSY,
     /** A call that does not queue found no leader. */
     NOT_CONNECTED,
@@ -24,13 +28,13 @@ public class TicketException extends RuntimeException {
     INSUFFICIENT_LEASE,
     /** The lock ended before its release, so another caller may have held it. */
     LEASE_LOST,
-    /** The name is in use with another limit, or as another kind of lock. */
+    /** The name is in use with another limit, or as another kind of lock, or is no pool. */
     CONFLICT,
     /** A node is older than this library or this call needs. */
     UNSUPPORTED,
     /** The cluster rejects the client token. */
     AUTH,
-    /** A key is outside the client token's prefixes. */
+    /** A key is outside the client token's prefixes, or a weight is above its quota. */
     DENIED,
     /** An argument or a setting is wrong. Nothing was sent. */
     INVALID_INPUT,
@@ -47,6 +51,7 @@ public class TicketException extends RuntimeException {
 
   private final Kind kind;
   private final boolean unavailable;
+  private final @Nullable Pause pause;
 
   /** Creates an error, for example in a test. */
   public TicketException(Kind kind, String message) {
@@ -59,7 +64,17 @@ public class TicketException extends RuntimeException {
   }
 
   TicketException(Kind kind, String message, @Nullable Throwable cause, boolean unavailable) {
+    this(kind, message, cause, unavailable, null);
+  }
+
+  TicketException(
+      Kind kind,
+      String message,
+      @Nullable Throwable cause,
+      boolean unavailable,
+      @Nullable Pause pause) {
     super(message, cause);
+    this.pause = pause;
     this.kind = kind;
     this.unavailable = unavailable;
   }
@@ -85,6 +100,11 @@ public class TicketException extends RuntimeException {
    */
   public boolean isUnavailable() {
     return unavailable;
+  }
+
+  /** Returns the operator's pause, if that is the reason for a {@code TIMEOUT} or {@code BUSY}. */
+  public Optional<Pause> pause() {
+    return Optional.ofNullable(pause);
   }
 
   /**
@@ -118,7 +138,7 @@ public class TicketException extends RuntimeException {
   }
 
   TicketException copy() {
-    TicketException copy = new TicketException(kind, getMessage(), getCause(), unavailable);
+    TicketException copy = new TicketException(kind, getMessage(), getCause(), unavailable, pause);
     copy.cutShortSince = cutShortSince;
     return copy;
   }
@@ -130,14 +150,6 @@ public class TicketException extends RuntimeException {
 
   static TicketException closed() {
     return new TicketException(Kind.CLOSED, "the broker is closed; create a new one");
-  }
-
-  static TicketException denied(String key) {
-    return new TicketException(
-        Kind.DENIED,
-        "access to '"
-            + key
-            + "' is denied, because a key is outside the client token's prefixes; use another key or token");
   }
 
   static TicketException busy(String key) {

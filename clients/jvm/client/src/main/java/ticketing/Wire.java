@@ -14,6 +14,13 @@ import java.util.regex.Pattern;
 /** Encodes requests and checks fields. design/wire-protocol.md gives the layouts. */
 final class Wire {
   static final int SHARED = 65_535;
+
+  /** The highest limit, which is also that of a request for a pool. */
+  static final int LIMIT_MAX = 10_000;
+
+  /** The limit of {@code J} if the pool does not exist. */
+  static final int NO_POOL = 65_535;
+
   static final long TOKEN_LIMIT = 1L << 62;
   static final long AT_ONCE = -1;
 
@@ -42,6 +49,9 @@ final class Wire {
     List<String> options = new ArrayList<>();
     if (request.otherLimits) {
       options.add("o");
+    }
+    if (request.usesPool) {
+      options.add("p");
     }
     if (waitMs > 0) {
       options.add("w" + waitMs);
@@ -81,6 +91,11 @@ final class Wire {
   /** Asks for {@code F} instead of {@code T} when a key's queue is too long. */
   static byte[] readsQueueFull() {
     return end(begin('F', 0, ""));
+  }
+
+  /** Asks for {@code Z} before a reply that has a cause. */
+  static byte[] readsExplanations() {
+    return end(begin('Z', 0, ""));
   }
 
   /** Asks for the members' addresses. A node without a cluster ID would close the session. */

@@ -34,7 +34,7 @@ import ticketing.TicketException.Kind;
 /** Drives the engine with a simulated clock and a model of one leader. */
 class EngineTest {
   private static final Banner BANNER =
-      new Banner(true, false, new Banner.Domain("1.a", 1, false), "a:1", null, "");
+      new Banner(true, false, false, new Banner.Domain("1.a", 1, false), "a:1", null, "");
 
   private record Frame(Session session, ByteBuffer bytes) {}
 
@@ -351,7 +351,7 @@ class EngineTest {
   @Test
   void theSearchBehindABalancerBacksOffUntilTheNextElection() {
     World world = new World(1);
-    Banner follower = new Banner(true, false, BANNER.domain(), "b:1", null, "");
+    Banner follower = new Banner(true, false, false, BANNER.domain(), "b:1", null, "");
     IntUnaryOperator dialsWithin =
         ms -> {
           int dials = 0;
@@ -467,7 +467,7 @@ class EngineTest {
   }
 
   private static Banner withId(String node, String id, long firstToken) {
-    return new Banner(true, false, new Banner.Domain("d", firstToken, false), node, id, "");
+    return new Banner(true, false, false, new Banner.Domain("d", firstToken, false), node, id, "");
   }
 
   @ParameterizedTest
@@ -508,7 +508,10 @@ class EngineTest {
     world.engine.settle();
     Session early =
         new Session(
-            world.dials.remove(0), new Banner(true, false, null, "a:1", null, ""), 0, Time.SECOND);
+            world.dials.remove(0),
+            new Banner(true, false, false, null, "a:1", null, ""),
+            0,
+            Time.SECOND);
     world.engine.opened(early, "a:1");
     assertTrue(early.closed);
     world.run(200);

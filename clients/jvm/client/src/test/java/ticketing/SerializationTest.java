@@ -7,6 +7,7 @@ import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.ObjectInputStream;
 import java.io.ObjectOutputStream;
+import java.time.Instant;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -36,6 +37,9 @@ class SerializationTest {
       assertEquals(error.kind(), properties.get("kind"));
       assertEquals(error.isUnavailable(), properties.get("unavailable"));
     }
+    Pause pause = new Pause("k", "operator", "incident", Instant.EPOCH);
+    var paused = (TicketException) copy(Explained.paused(Kind.BUSY, pause).copy());
+    assertEquals(pause, paused.pause().orElseThrow());
     assertEquals(8, ((StaleTokenException) copy(new StaleTokenException("k", 7, 8))).mark());
   }
 }

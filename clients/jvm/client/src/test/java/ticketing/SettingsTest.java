@@ -178,6 +178,15 @@ class SettingsTest {
   }
 
   @Test
+  void aTokenFileMayHaveCommentsButNotOnlyThose(@TempDir Path folder) throws Exception {
+    String content = "addrs = 'a'\ntoken_file = 'token'";
+    Files.writeString(folder.resolve("token"), "# rotated\r\n\n  # old\ns3#cret\n \n#");
+    assertEquals("s3#cret", read(folder, content, Map.of()).token());
+    Files.writeString(folder.resolve("token"), " \n\t# s3cret\n");
+    assertThrows(InvalidInputException.class, () -> read(folder, content, Map.of()));
+  }
+
+  @Test
   void aSecretInPlaceOfAPathIsNotRepeated(@TempDir Path folder) {
     String secret = "Abcd-s3cret_" + "w".repeat(31);
     for (String key : List.of("token_file", "tls")) {

@@ -265,6 +265,7 @@ class WireTest {
           new Banner(
               false,
               false,
+              false,
               domain,
               fields.getString("node_address", ""),
               fields.getString("cluster_id"),

@@ -32,6 +32,7 @@ import ticketing.Event;
 import ticketing.InvalidInputException;
 import ticketing.KeyState;
 import ticketing.LockRequest;
+import ticketing.Pause;
 import ticketing.Ticket;
 import ticketing.TicketBroker;
 import ticketing.TicketException;
@@ -222,9 +223,13 @@ public final class Driver {
   private LockRequest request(JsonObject call) {
     List<String> keys = call.has("keys") ? strings(call, "keys") : List.of(call.getString("key"));
     LockRequest request =
-        call.get("limit") != null
-            ? LockRequest.permit(keys.get(0), call.getInt("limit"))
-            : call.getBoolean("shared") ? LockRequest.reader(keys.get(0)) : LockRequest.allOf(keys);
+        call.getBoolean("pool")
+            ? LockRequest.pool(keys.get(0))
+            : call.get("limit") != null
+                ? LockRequest.permit(keys.get(0), call.getInt("limit"))
+                : call.getBoolean("shared")
+                    ? LockRequest.reader(keys.get(0))
+                    : LockRequest.allOf(keys);
     if (call.get("weight") != null) {
       request = request.withWeight(call.getInt("weight"));
     }
@@ -260,7 +265,7 @@ public final class Driver {
               "shared",
               ticket.isShared(),
               "slot",
-              slot(ticket.slot()),
+              orNull(ticket.slot()),
               "slots",
               ticket.slots());
         });
@@ -280,7 +285,7 @@ public final class Driver {
                     "shared",
                     each.shared(),
                     "slot",
-                    slot(each.slot()),
+                    orNull(each.slot()),
                     "weight",
                     each.weight()))
             .toList();
@@ -292,7 +297,17 @@ public final class Driver {
         "waiting",
         state.waiting(),
         "blocked_by",
-        state.blockedBy());
+        state.blockedBy(),
+        "pause",
+        state.pause() == null ? null : describePause(state.pause()),
+        "pool_limit",
+        orNull(state.poolLimit()));
+  }
+
+  private static Object describePause(Pause pause) {
+    long until = pause.until() == null ? 0 : pause.until().toEpochMilli();
+    return object(
+        "key", pause.key(), "who", pause.who(), "reason", pause.reason(), "until_ms", until);
   }
 
   private static Map<String, Object> failure(int id, Throwable thrown) {
@@ -308,6 +323,9 @@ public final class Driver {
         };
     Map<String, Object> answer = object("id", id, "error", kind, "message", error.toString());
     answer.put("unavailable", error instanceof TicketException known && known.isUnavailable());
+    if (error instanceof TicketException known) {
+      known.pause().ifPresent(pause -> answer.put("pause", describePause(pause)));
+    }
     if (error instanceof InvalidInputException invalid) {
       answer.putAll(
           object("field", invalid.field(), "value", invalid.value(), "range", invalid.range()));
@@ -341,8 +359,8 @@ public final class Driver {
     return CompletableFuture.completedFuture(EMPTY);
   }
 
-  private static Object slot(OptionalInt slot) {
-    return slot.isPresent() ? slot.getAsInt() : null;
+  private static Object orNull(OptionalInt number) {
+    return number.isPresent() ? number.getAsInt() : null;
   }
 
   private static Duration millis(JsonObject call, String name) {

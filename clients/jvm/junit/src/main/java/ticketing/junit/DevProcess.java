@@ -6,10 +6,12 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import com.grack.nanojson.JsonObject;
 import com.grack.nanojson.JsonParser;
 import com.grack.nanojson.JsonParserException;
+import com.grack.nanojson.JsonWriter;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
 import java.io.Writer;
+import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -48,12 +50,12 @@ final class DevProcess {
     }
   }
 
-  /** Sends {@code stop} or {@code start}, and waits until it is done. */
-  void run(String command) {
-    String action = command + " the test node";
+  /** Sends a request of {@code --control-stdin}, and waits until it is done. */
+  void run(String verb, Map<String, ?> request) {
+    String action = verb + " the test node";
     try {
       Writer input = process.outputWriter(UTF_8);
-      input.write("{\"command\": \"" + command + "\"}\n");
+      input.write(JsonWriter.string(request) + "\n");
       input.flush();
     } catch (IOException e) {
       throw new IllegalStateException(

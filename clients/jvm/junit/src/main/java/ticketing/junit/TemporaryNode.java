@@ -120,12 +120,39 @@ public final class TemporaryNode implements AutoCloseable {
   }
 
   /**
+   * Creates a pool or changes its limit, as {@code ticketing pool set} does.
+   *
+   * @throws IllegalStateException if the node is external or stopped, or refuses the pool
+   */
+  public synchronized void setPool(String name, int limit) {
+    control("set a pool on", Map.of("command", "set_pool", "name", name, "limit", limit));
+  }
+
+  /**
+   * Pauses a key until {@link #resume}, as {@code ticketing locks pause} does.
+   *
+   * @throws IllegalStateException if the node is external or stopped, or refuses the pause
+   */
+  public synchronized void pause(String key, String reason) {
+    control("pause a key on", Map.of("command", "pause", "key", key, "reason", reason));
+  }
+
+  /**
+   * Ends the pause of a key.
+   *
+   * @throws IllegalStateException if the node is external or stopped
+   */
+  public synchronized void resume(String key) {
+    control("resume a key on", Map.of("command", "resume", "key", key));
+  }
+
+  /**
    * Stops the node, so that brokers see an outage. Repeating it is harmless.
    *
    * @throws IllegalStateException if the node is external
    */
   public synchronized void stop() {
-    own("stop or start").run("stop");
+    control("stop or start", Map.of("command", "stop"));
     stopped = true;
   }
 
@@ -136,7 +163,7 @@ public final class TemporaryNode implements AutoCloseable {
    * @throws IllegalStateException if the node is external
    */
   public synchronized void start() {
-    own("stop or start").run("start");
+    control("stop or start", Map.of("command", "start"));
     stopped = false;
     brokers.stream().filter(broker -> !broker.isClosed()).forEach(this::awaitSession);
   }
@@ -175,6 +202,10 @@ public final class TemporaryNode implements AutoCloseable {
                 .formatted(VARIABLE, config, reason)
             : "cannot reach the test node: " + reason + ". If it was closed, create a new one.",
         cause);
+  }
+
+  private void control(String action, Map<String, ?> request) {
+    own(action).run(action, request);
   }
 
   private DevProcess own(String action) {

@@ -43,6 +43,20 @@ class TemporaryNodeTest {
     Thread.currentThread().interrupt();
   }
 
+  @Test
+  void aTestCanCreateAPoolAndPauseAKey(TemporaryNode node, TicketBroker broker) throws Exception {
+    node.setPool("gpu", 3);
+    try (Ticket ticket = broker.lock(LockRequest.pool("gpu").withWeight(2))) {
+      assertEquals(2, ticket.slots().size());
+      assertEquals(3, broker.inspect("gpu").poolLimit().orElseThrow());
+    }
+    node.pause("deploy", "incident \"4711\"");
+    TicketException error = assertThrows(TicketException.class, () -> broker.tryLock("deploy"));
+    assertEquals("incident \"4711\"", error.pause().orElseThrow().reason());
+    node.resume("deploy");
+    broker.tryLock("deploy").orElseThrow().close();
+  }
+
   @AfterAll
   static void nothingIsLeft() {
     assertFalse(ownConfig != null && Files.exists(ownConfig.getParent()));
