@@ -53,7 +53,8 @@ def test_a_pool_serves_blocks_decorators_and_pickled_locks(node, broker, key):
     def inspect(name):
         return broker.inspect_sync(name)
 
-    with pickle.loads(pickle.dumps(broker.semaphore(key, weight=2))) as ticket:
+    worker, lock = pickle.loads(pickle.dumps((broker, broker.semaphore(key, weight=2))))
+    with worker, lock as ticket:
         assert ticket.slots == (1, 2)
         state = inspect(key)
         assert (state.pool_limit, state.in_use, state.holders[1].note) == (4, 3, "decorated")
