@@ -15,8 +15,8 @@ from ticketing.operate.console.story.index import (
 from ticketing.operate.console.story.line import Line, line_about, line_for
 from ticketing.operate.console.text import Tone
 
-_SHOWN_BY_EFFECT = re.compile(r"POST /v1/reload|\w+ /v1/(resize|members/.*|locks/.*)")
-"""The routes whose effect always has a report."""
+_SHOWN_BY_EFFECT = re.compile(r"POST /v1/(reload|controls)|\w+ /v1/(resize|members/.*|locks/.*)")
+"""The routes whose effect, if they have one, always has a report."""
 
 
 def accepted(report: Report, index: Index) -> Line | None:

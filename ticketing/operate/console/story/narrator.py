@@ -43,6 +43,15 @@ _TOLD_BY_ANOTHER_LINE = (
     Code.REPLACED,
     Code.HANDOVER_FOR_CHANGE,
 )
+_CONTROLS = (
+    Code.POOL_SET,
+    Code.POOL_REMOVED,
+    Code.SLOT_DISABLED,
+    Code.SLOT_ENABLED,
+    Code.PAUSE_BEGAN,
+    Code.PAUSE_LIFTED,
+    Code.PAUSE_ENDED,
+)
 
 
 def narrate(reports: Iterable[Report]) -> list[Line]:
@@ -113,6 +122,8 @@ class _Narrator:
                 return self._joins.caught_up(report)
             case Code.HANDOVER | Code.CERTIFICATE_INVALID:
                 return line_for(report, Tone.WARN, "leader", wording.audit_sentence(report))
+            case code if code in _CONTROLS:
+                return line_for(report, Tone.NAME, "audit", wording.audit_sentence(report))
             case code if code in _TOLD_BY_ANOTHER_LINE:
                 return None
         return line_for(report, Tone.NAME, "member", wording.audit_sentence(report))
