@@ -138,7 +138,12 @@ class Queries:
             semaphore = require_member(self._local).state.table.held.semaphores[key]
             slot, in_use, limit = held.slot, semaphore.limits.used, semaphore.limit
             holders = len(semaphore.permits)
-            own_limit = None if held.limit == limit else held.limit
+            pool = self._local.controls.controls.pools.get(key.decode())
+            if pool is not None and limit != SHARED:
+                limit = pool.limit  # A record keeps the limit from the time of its grant.
+            elif held.limit != limit:
+                own_limit = held.limit
+        paused = leader is not None and leader.lock_manager.pause_of(key) is not None
         if leader is not None:
             waiting = leader.lock_manager.waiting_for(key)
             if waiting and (head := leader.lock_manager.queue_page(key, None, 1).queue):
@@ -146,7 +151,11 @@ class Queries:
         if held is None:  # The key has waiters: a set that waits elsewhere, or ones whose grant is pending.
             blocked_by = self._blocked_by(key)
             return models.Lock(
-                key.decode(), waiting=waiting, longest_wait_ms=longest_wait_ms, blocked_by=blocked_by
+                key.decode(),
+                waiting=waiting,
+                longest_wait_ms=longest_wait_ms,
+                blocked_by=blocked_by,
+                paused=paused,
             )
         return models.Lock(
             key=key.decode(),
@@ -171,6 +180,7 @@ class Queries:
             weight=held.weight if 0 < held.limit < SHARED else None,
             slot_ranges=ranges_of(held.mask) if held.mask else None,
             holders=holders,
+            paused=paused,
         )
 
     def members(self) -> dict[str, Any]:
@@ -253,7 +263,7 @@ def _waiter(waiter: WaiterView, now_ns: int) -> models.Waiter:
         lease_s=waiter.lease,
         keys=_set_keys(waiter.keys),
         shared=waiter.limit == SHARED,
-        limit=waiter.limit if 0 < waiter.limit < SHARED else None,
+        limit=waiter.limit if 0 < waiter.limit < SHARED and not waiter.needs_pool else None,
         weight=waiter.weight if 0 < waiter.limit < SHARED else None,
         renews=waiter.due_ns - waiter.since_ns >= WAIT_MAX * SECOND,
     )
