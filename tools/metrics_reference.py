@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from ticketing.server.admin.metrics import BOUND_NAMES, METRICS
+from ticketing.server.admin.metrics import BOUND_NAMES, METRICS, POOLS_LABELLED_MAX
+from ticketing.server.node.management.controls import PAUSES_IN_STATUS
 
 PAGE = Path(__file__).parents[1] / "docs/reference/metrics.md"
 SUFFIXES = {"counter": "_total", "info": "_info"}
@@ -15,8 +16,12 @@ Each node serves `GET /metrics` on its admin port, as Prometheus text or OpenMet
 [Monitoring](../operations/runbooks.md) sets up scraping and alerts.
 
 A metric is absent while its value is unknown. The `place` label is a node name. The `event` label is a key of
-`counters` or `links` in [`/v1/status`](admin-api.md). No label holds a key or a client name. Histogram buckets
-double from {BOUND_NAMES[0]} s to {BOUND_NAMES[-1]} s.
+`counters` or `links` in [`/v1/status`](admin-api.md).
+Histogram buckets double from {BOUND_NAMES[0]} s to {BOUND_NAMES[-1]} s.
+
+No label holds a client name, and the only keys in labels are those that an operator has chosen. The label `pool` names
+the first {POOLS_LABELLED_MAX} pools in the order of their names. The label `key` names the {PAUSES_IN_STATUS}
+oldest pauses, and `kind` is `key` or `prefix`.
 
 | Name | Type | Labels | Meaning |
 | --- | --- | --- | --- |

@@ -45,6 +45,7 @@ HEALTHY = {
     'lock_events_total a event="granted"': "0+9x20",
     'client_events_total a event="wrong_token"': "7x20",
 }
+PAUSE_AGE = 'pause_age_seconds a kind="prefix" key="deploy/"'
 SHORT_CERTIFICATE = {"certificate_expiry_timestamp_seconds a": f"{6 * 3600}x20"}
 
 
@@ -94,6 +95,15 @@ CASES = [
     ({"client_connections a": "95x20"}, ["ConnectionsNearLimit"]),
     ({'lock_events_total a event="expired"': "0+1x20"}, ["LeasesExpiring"]),
     ({'lock_events_total a event="busy_keys"': "0+1x20"}, ["RequestsRefused"]),
+    ({'lock_events_total a event="busy_pool"': "0+1x20"}, ["RequestsRefused"]),
+    ({'lock_events_total a event="busy_paused"': "0+99x20", "longest_wait_seconds a": "0+60x20"}, []),
+    ({PAUSE_AGE: "85000+60x20"}, []),
+    ({PAUSE_AGE: "86000+60x20"}, ["LongPause"]),
+    (
+        {PAUSE_AGE: "86000+60x19 stale", PAUSE_AGE.replace(" a ", " b "): "_x20"},
+        ["LongPause"],
+    ),  # An election.
+    ({PAUSE_AGE: "86000+60x15 stale"}, []),  # The operator has resumed the prefix.
     ({'client_events_total b event="wrong_token"': "0x13 20+20x6"}, ["AuthenticationFailing"]),
     ({'client_events_total b event="wrong_token"': "0x15 3x4"}, []),  # One mistyped token.
     ({'client_events_total b event="wrong_token"': "0+20x17 340x2"}, []),  # The token has been corrected.
@@ -177,6 +187,48 @@ def test_alerts_quote_other_metrics(tmp_path):
                 "alert_rule_test": [{"alertname": rule["alert"], "eval_time": "20m", "exp_alerts": [alert]}],
             }
         )
+    (out / "tests.yml").write_text(json.dumps({"rule_files": ["ticketing.rules.yml"], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", "tests.yml"], cwd=out, timeout=60, check=True)
+
+
+@pytest.mark.slow
+def test_alerts_name_a_pause_and_send_a_small_pool_to_its_list(tmp_path):
+    need_prometheus()
+    out = deploy(init(tmp_path, ("a",)), "monitoring", "--job", "locks")
+    (group,) = yaml.safe_load((out / "ticketing.rules.yml").read_text())["groups"]
+    refused = "Requests keep being refused ({}). {}".format
+    summaries = {
+        "busy_pool": "They need more permits than their pool has in service. Run `ticketing pool list`.",
+        "busy_keys": "Check the load and the limits in node.toml.",
+    }
+    paused = "The prefix deploy/ has been paused for a day or more. Run `ticketing status` for the reason."
+    expected = {
+        "TicketingLongPause": [({"kind": "prefix", "key": "deploy/"}, paused)],
+        "TicketingRequestsRefused": [
+            ({"event": name}, refused(name, words)) for name, words in summaries.items()
+        ],
+    }
+    values = {PAUSE_AGE: "90000+60x20"} | {
+        f'lock_events_total a event="{name}"': "0+1x20" for name in summaries
+    }
+    checks = [
+        {
+            "alertname": rule["alert"],
+            "eval_time": "20m",
+            "exp_alerts": [
+                {
+                    "exp_labels": rule["labels"] | {"job": "locks"} | labels,
+                    "exp_annotations": rule["annotations"] | {"summary": summary},
+                }
+                for labels, summary in expected[rule["alert"]]
+            ],
+        }
+        for rule in group["rules"]
+        if rule["alert"] in expected
+    ]
+    assert len(checks) == len(expected)
+    inputs = [{"series": series(name), "values": each} for name, each in values.items()]
+    tests = [{"interval": "1m", "input_series": inputs, "alert_rule_test": checks}]
     (out / "tests.yml").write_text(json.dumps({"rule_files": ["ticketing.rules.yml"], "tests": tests}))
     subprocess.run(["promtool", "test", "rules", "tests.yml"], cwd=out, timeout=60, check=True)
 
@@ -297,6 +349,16 @@ async def test_rules_and_panels_follow_a_healthy_degraded_and_dead_cluster(monit
     pairs = {f"{one} > {other}" for one in names for other in names - {one}}
     assert set(prometheus.shown("Wall clock difference")) == pairs
     assert set(prometheus.shown("Response time")) == names - {leader.place} | {f"{leader.place} (leader)"}
+    for change in (
+        {"action": "set", "key": "gpu", "limit": 8},
+        {"action": "disable", "key": "gpu", "slot": 3},
+        {"action": "pause", "key": "deploy/", "prefix": True},
+    ):
+        await leader.admin_request("POST", "/v1/controls", change | {"reason": "test"})
+    await prometheus.evaluate_when("ticketing_pause_age_seconds")
+    assert prometheus.shown("Pool permits") == {"gpu in use": 0, "gpu limit": 8}
+    assert prometheus.shown("Disabled slots") == {"gpu": 1}
+    assert set(prometheus.shown("Pauses")) == {"prefix deploy/"}
     used = re.findall(r"ticketing_\w+", " ".join([*prometheus.rules.values(), *prometheus.queries.values()]))
     absent = {name for name in used if not prometheus.query(name)}
     # This cluster has no learner, no rollout and no chrony check.

@@ -166,11 +166,17 @@ groups:
           summary: Leases keep expiring before release. Check for slow or crashing holders.
           runbook_url: "<<runbooks>>#ticketingleasesexpiring"
       - alert: TicketingRequestsRefused
-        expr: sum by (job, event) (rate(ticketing_lock_events_total{job="<<job>>", event=~"busy_.*"}[5m])) > 0
+        # A pause refuses calls on purpose.
+        expr: >-
+          sum by (job, event)
+          (rate(ticketing_lock_events_total{job="<<job>>", event=~"busy_.*", event!="busy_paused"}[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Requests keep being refused ({{ $labels.event }}). Check the load and the limits in node.toml.
+          summary: >-
+            Requests keep being refused ({{ $labels.event }}).
+            {{- if eq $labels.event "busy_pool" }} They need more permits than their pool has in service. Run `ticketing pool list`.
+            {{- else }} Check the load and the limits in node.toml.{{ end }}
           runbook_url: "<<runbooks>>#ticketingrequestsrefused"
       - alert: TicketingAuthenticationFailing
         # One mistyped token stays in the window for only two minutes.
@@ -182,9 +188,18 @@ groups:
           runbook_url: "<<runbooks>>#ticketingauthenticationfailing"
       - alert: TicketingLongWait
         # The age drops whenever a waiter times out or the leader changes, so the rule takes its recent peak.
+        # The metric leaves out the calls for paused keys.
         expr: max by (job) (max_over_time(ticketing_longest_limited_wait_seconds{job="<<job>>"}[2m])) > 10
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Requests keep waiting over 10 s, so a holder may be stuck. Run `ticketing locks list --sort queue`.
           runbook_url: "<<runbooks>>#ticketinglongwait"
+      - alert: TicketingLongPause
+        # Only the leader names the pauses, so the range bridges an election.
+        expr: max by (job, kind, key) (max_over_time(ticketing_pause_age_seconds{job="<<job>>"}[2m])) >= 86400
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.kind }} {{ $labels.key }} has been paused for a day or more. Run `ticketing status` for the reason.
+          runbook_url: "<<runbooks>>#ticketinglongpause"
