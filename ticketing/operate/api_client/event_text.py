@@ -5,6 +5,16 @@ from ticketing.protocol.reports import redundancy
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import StreamEvent
 
+CONTROL_CODES = (
+    Code.POOL_SET,
+    Code.POOL_REMOVED,
+    Code.SLOT_DISABLED,
+    Code.SLOT_ENABLED,
+    Code.PAUSE_BEGAN,
+    Code.PAUSE_LIFTED,
+    Code.PAUSE_ENDED,
+)
+"""The changes of pools and pauses. They share one event id, so only the code tells them apart."""
 _AUDIT_FIRST = ("key", "token", "place", "of", "why", "reason", "who")
 _AUDIT_HIDDEN = ("command", "id", "owner", "incarnation", "domain", "message")
 """Identifiers that would crowd the line. The node's JSON log has them."""
@@ -74,6 +84,8 @@ def _describe_audit(event: StreamEvent, node: str) -> str:
     # Elsewhere `command` is an id, but here it is the route.
     route = event.facts.get("command") if event.action.code in (Code.COMMAND, Code.COMMAND_REFUSED) else None
     subject = f"{event.event} {route}" if route else event.facts.get("message") or event.event
+    if event.action.code in CONTROL_CODES:
+        subject = f"{subject}: {event.action.code.replace('_', ' ')}"
     fields = (dict.fromkeys(_AUDIT_FIRST) | event.facts).items()
     shown = [
         f"{name} {value}" for name, value in fields if name not in _AUDIT_HIDDEN and value not in (None, "")

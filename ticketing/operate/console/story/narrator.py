@@ -24,6 +24,7 @@ that others have lost "stopped answering", whatever the cause.
 
 from collections.abc import Iterable
 
+from ticketing.operate.api_client.event_text import CONTROL_CODES
 from ticketing.operate.api_client.events import Report
 from ticketing.operate.console.story import commands, hosts, wording
 from ticketing.operate.console.story.faults import Faults
@@ -42,15 +43,6 @@ _TOLD_BY_ANOTHER_LINE = (
     Code.LEARNER_ADDED,
     Code.REPLACED,
     Code.HANDOVER_FOR_CHANGE,
-)
-_CONTROLS = (
-    Code.POOL_SET,
-    Code.POOL_REMOVED,
-    Code.SLOT_DISABLED,
-    Code.SLOT_ENABLED,
-    Code.PAUSE_BEGAN,
-    Code.PAUSE_LIFTED,
-    Code.PAUSE_ENDED,
 )
 
 
@@ -122,7 +114,7 @@ class _Narrator:
                 return self._joins.caught_up(report)
             case Code.HANDOVER | Code.CERTIFICATE_INVALID:
                 return line_for(report, Tone.WARN, "leader", wording.audit_sentence(report))
-            case code if code in _CONTROLS:
+            case code if code in CONTROL_CODES:
                 return line_for(report, Tone.NAME, "audit", wording.audit_sentence(report))
             case code if code in _TOLD_BY_ANOTHER_LINE:
                 return None
