@@ -49,6 +49,8 @@ class LeaderClient:
         self._access = access
         self._last_address = ""
         self._located = False
+        self.located_status = NodeStatus()
+        """The status of the best node that `locate` has asked."""
 
     def locate(self) -> bool:
         """Direct the next request to the serving leader, or else to the most advanced member, and say if it leads.
@@ -60,7 +62,7 @@ class LeaderClient:
         require_supported(replies)
         found = [(reply.address, reply.status) for reply in replies if reply.status is not None]
         self._last_address, status = max(found, key=lambda pair: _rank(pair[1]))
-        self._located = True
+        self._located, self.located_status = True, status
         # admin.toml may lack the leader's address, for example after a replacement.
         leader = status.leader.admin if status.leader_serves and not status.serving else None
         if leader and self._access.trusts(leader) and all(leader != known for _, known in self._access.nodes):

@@ -4,7 +4,7 @@ from typing import Any, NamedTuple
 
 from ticketing.operate.api_client.client import AdminAccess
 from ticketing.operate.api_client.leader import LeaderClient
-from ticketing.protocol.reports.models import objects
+from ticketing.protocol.reports.models import ControlSummary, objects
 
 Objects = list[dict[str, Any]]
 
@@ -16,6 +16,7 @@ class Listing(NamedTuple):
     more: bool
     stale: bool
     """No serving leader answered, so the holders may have changed and the queues are unknown."""
+    controls: ControlSummary = ControlSummary()
 
 
 def fetch_locks(access: AdminAccess, order: str, prefix: str, holder: str, limit: int) -> Listing:
@@ -27,7 +28,9 @@ def fetch_locks(access: AdminAccess, order: str, prefix: str, holder: str, limit
     stale = any(page.get("stale", not leads) for page in pages) or any(
         row.get("waiting") is None for row in rows
     )
-    return Listing(rows, bool(pages[-1].get("more") or pages[-1].get("next")), stale)
+    return Listing(
+        rows, bool(pages[-1].get("more") or pages[-1].get("next")), stale, leader.located_status.controls
+    )
 
 
 def fetch_pages(

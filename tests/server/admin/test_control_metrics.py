@@ -1,0 +1,47 @@
+"""The metrics of a real standalone node's pools and pauses."""
+
+from tests.server.admin.test_routes import values
+from tests.support.raw_http import request, request_raw
+from tests.support.standalone import standalone
+from ticketing.server.admin import metrics
+from ticketing.server.node.management.controls import PAUSES_IN_STATUS
+
+
+def test_metrics_count_all_controls_and_name_a_bounded_number(on_loop, tmp_path, monkeypatch):
+    monkeypatch.setattr(metrics, "POOLS_LABELLED_MAX", 2)
+    changes = [
+        *({"action": "set", "key": name, "limit": 8} for name in "cba"),
+        {"action": "disable", "key": "a", "slot": 3},
+        {"action": "pause", "key": 'd"/', "prefix": True},
+        *({"action": "pause", "key": f"k{number}"} for number in range(PAUSES_IN_STATUS)),
+    ]
+
+    async def scenario():
+        async with standalone(tmp_path) as server:
+            for change in changes:
+                status, response = await request(
+                    server.admin, "POST", "/v1/controls", change | {"reason": "r"}
+                )
+                assert status == 200, response
+            return values((await request_raw(server.admin, "GET", "/metrics"))[2])
+
+    found = on_loop(scenario())
+
+    def series(name):
+        return {
+            tuple(value for _, value in labels): n
+            for (each, labels), n in found.items()
+            if each == f"ticketing_{name}"
+        }
+
+    assert [series(name)[()] for name in ("pools", "disabled_slots", "pauses")] == [
+        3,
+        1,
+        PAUSES_IN_STATUS + 1,
+    ]
+    assert series("pool_limit") == {("a",): 8, ("b",): 8}
+    assert series("pool_in_service") == {("a",): 7, ("b",): 8}
+    assert series("pool_in_use") == series("pool_waiting") == {("a",): 0, ("b",): 0}
+    assert len(series("pause_age_seconds")) == PAUSES_IN_STATUS
+    assert 0 <= series("pause_age_seconds")['d"/', "prefix"] < 600
+    assert {("busy_paused",), ("busy_pool",)} <= series("lock_events_total").keys()
