@@ -39,6 +39,7 @@ class Lock:
     lease_left_ms: int = 21_000
     held_ms: int = 9_000
     renewal: int = 0
+    paused: bool = False
     waiters: list[Waiter] = field(default_factory=list)
 
     def to_json(self, wall_ms: int) -> dict[str, Any]:
@@ -91,6 +92,10 @@ class FakeCluster:
         self.wall_ms = 1_796_051_000_000
         self.changes: list[dict[str, Any]] = []
         self.transfer_error = ""
+        self.pools: list[dict[str, Any]] = []
+        self.pauses: list[dict[str, Any]] = []
+        self.changed: dict[str, Any] = {"changed": True}
+        """The response to any change of a pool or a pause."""
         self.overrides: dict[str, Any] = {}
         """Fields that replace those of every status."""
         self._orders: dict[str, list[Lock]] = {}
@@ -131,6 +136,8 @@ class FakeCluster:
             case ["locks", key, "revoke"]:
                 held = key in self.locks and str(self.locks[key].token) == request.body["token"]
                 return {"revoked": held and bool(self.locks.pop(key))}
+            case ["controls"]:
+                return self.changed if request.body else {"pools": self.pools, "pauses": self.pauses}
             case ["members"]:
                 return {"members": [], "changes": self.changes, "highest_node_id": "3"}
             case ["members", _, "replace"]:
@@ -221,6 +228,7 @@ class FakeCluster:
             node_id=str(node.node_id),
             incarnation=str(100 + node.node_id),
             counters=dict(self.counters) if leads else {},
+            controls={"pools": len(self.pools), "pauses": len(self.pauses)},
             locks={"held": len(self.locks), "next_token": str(FIRST_TOKEN + 5_000)},
         )
         body["process"] |= {"loop_busy": 0.07, "certificate_ends_ms": self.wall_ms + 300 * 86_400_000}

@@ -21,6 +21,14 @@ MAIN: Legend = {
         "NOTE": "What the caller attached, such as its pipeline",
         "POSITION": "Where a waiter that / has found stands in its key's queue",
         "!": "May be stuck: held longer than its lease, and others wait",
+        "paused": "An operator has stopped new grants; enter shows why",
+    },
+    "Pauses and pools": {
+        "prefix": "The pause covers all keys that begin like this",
+        "SINCE": "Time since the pause began",
+        "ENDS IN": "Time until the pause ends by itself",
+        "IN USE": "Permits that are held",
+        "LIMIT": "The pool's permits, including its disabled slots",
     },
     "Nodes": {
         "TERM": "The Raft term, which rises with each election",
