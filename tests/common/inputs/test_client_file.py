@@ -129,7 +129,7 @@ def test_missing_file_error_names_the_flag_or_variable(tmp_path: Path) -> None:
         assert str(error.value) == f"{gone}: {name}: no such file"
         with pytest.raises(ConfigError) as error:
             find_admin(typed, environment, tmp_path)
-        assert str(error.value) == f"{gone}: {name}: no such file"
+        assert str(error.value) == f"{gone}: {name}: no such file or directory"
         everything = {"TICKETING_TOKEN": "t", "TICKETING_TLS": "off", "TICKETING_ADDRS": "10.0.0.9:1"}
         assert find_access(typed, environment | everything, tmp_path).addrs == ("10.0.0.9:1",)
 

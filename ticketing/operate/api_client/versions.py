@@ -78,9 +78,29 @@ def require_supported(replies: Sequence[Reply]) -> None:
         raise AdminError(finding.code, finding.problem, finding.remedy)
 
 
-async def check_node(client: AdminClient, address: str) -> None:
-    """Raise `AdminError` unless one node answers promptly and runs a supported version.
+def has_token_filters(status: NodeStatus) -> bool:
+    """Return whether a node knows the parameters `token_name` and `notes`. An older one rejects the request."""
+    return status.supported_cluster_version >= FINISHED
+
+
+def require_token_filters(status: NodeStatus) -> None:
+    """Raise `AdminError` if a node cannot search by a token's name."""
+    if not has_token_filters(status):
+        raise AdminError(
+            "version_too_old",
+            f"{status.place} runs {status.version}, and a search by a token's name needs {FINISHED_RELEASE}",
+            f"upgrade {status.place}, or search with --holder; "
+            + cmd.LOCKS_LIST
+            + " shows each lock's token name",
+        )
+
+
+async def check_node(client: AdminClient, address: str, *, by_token_name: bool = False) -> None:
+    """Raise `AdminError` unless one node answers promptly and runs a version that supports the search.
 
     Call this before a search with a long timeout, so that a dead host does not get that time.
     """
-    require_supported([Reply("", address, await client.call(address, "GET", "/v1/status"))])
+    reply = Reply("", address, await client.call(address, "GET", "/v1/status"))
+    require_supported([reply])
+    if by_token_name and reply.status is not None:
+        require_token_filters(reply.status)

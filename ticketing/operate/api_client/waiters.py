@@ -11,11 +11,15 @@ UNKNOWN_TIMEOUT = "unknown"
 """For a call with over 255 s left. Its requests do not tell the leader when it will give up."""
 
 
-def fetch_waiters(access: AdminAccess, prefix: str, holder: str, limit: int) -> dict[str, Any]:
+def fetch_waiters(
+    access: AdminAccess, prefix: str, holder: str, limit: int, *, token_name: str = ""
+) -> dict[str, Any]:
     """Return the response of `GET /v1/waiters`. Raise `AdminError`."""
     leader = LeaderClient(access)
     leader.locate()
-    return leader.get("/v1/waiters", {"prefix": prefix, "holder": holder, "limit": limit})
+    return leader.get(
+        "/v1/waiters", {"prefix": prefix, "holder": holder, "token_name": token_name, "limit": limit}
+    )
 
 
 def shares_text(shares: Sequence[PermitShare]) -> str:

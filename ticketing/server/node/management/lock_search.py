@@ -17,7 +17,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple
 
-from ticketing.protocol.reports.models import is_named
+from ticketing.protocol.reports.models import is_named, mentions
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node.leader.transitions import Leadership
@@ -63,17 +63,37 @@ class Selection:
     """Whole words of the holder's name."""
     grouped: bool = False
     """Each key set, semaphore and shared lock has one row."""
+    token_name: str = ""
+    """The whole name of the holder's client token. A grant keeps it after the token's removal."""
+    notes: bool = False
+    """`holder` may also be words of the note, or the token name."""
+
+    @property
+    def by_grant(self) -> bool:
+        """Whether a filter needs a key's grant."""
+        return bool(self.holder or self.token_name)
 
     @property
     def filtered(self) -> bool:
         """Whether some locks are excluded."""
-        return bool(self.prefix or self.matches or self.holder)
+        return bool(self.prefix or self.matches or self.by_grant)
 
     def has(self, key: bytes, held: LockRecord | None) -> bool:
         """Return whether a key and its grant pass the filters."""
-        if not key.startswith(self.prefix) or (self.holder and not _is_held_by(held, self.holder)):
+        if not key.startswith(self.prefix) or (self.by_grant and not self.has_grant(held)):
             return False
         return self.matches is None or bool(self.matches(key))
+
+    def has_grant(self, held: LockRecord | None) -> bool:
+        """Return whether a grant passes the filters on its holder."""
+        # The substring tests are cheap, and rule out most grants.
+        if held is None or self.holder not in held.label or self.token_name not in held.label:
+            return False
+        if self.token_name and self.token_name != held.token_name:
+            return False
+        if self.notes:
+            return describes(self.holder, held.name, held.note, held.token_name)
+        return is_named(held.name, self.holder)
 
     def first(self, rows: Iterable[Row], limit: int) -> list[Row]:
         """Return the first `limit` rows that pass."""
@@ -124,7 +144,7 @@ class LockSearch:
 
     def _later_page(self, table: LockTable, wanted: Selection, after: bytes, limit: int) -> Scan[Page]:
         def passes(key: bytes) -> bool:
-            return wanted.has(key, table.held.get(key) if wanted.holder else None)
+            return wanted.has(key, table.held.get(key) if wanted.by_grant else None)
 
         keys = yield from self.later_pages.keys(table, (self._local.domain_id, wanted), passes, after, limit)
         rows = [Row(key, held) for key in keys[:limit] if (held := table.held.get(key)) is not None]
@@ -188,7 +208,7 @@ class LockSearch:
                 longest += (
                     (-state.waiting, state.key)
                     for state in states[start : start + SLICE]
-                    if state.first and wanted.has(state.key, any_grant(table, state.key, wanted.holder))
+                    if state.first and wanted.has(state.key, any_grant(table, state.key, wanted))
                 )
                 longest = sorted(longest)[: limit + 1]
                 yield
@@ -196,7 +216,7 @@ class LockSearch:
             keys = [key for _, key in longest]
         else:
             keys = [queue.key for queue in manager.longest_queues(limit + 1)]
-        rows = [Row(key, any_grant(table, key, wanted.holder)) for key in keys[:limit]]
+        rows = [Row(key, any_grant(table, key, wanted)) for key in keys[:limit]]
         return Page([row for row in rows if wanted.has(*row)], more=len(keys) > limit)
 
     def or_holder(
@@ -220,21 +240,23 @@ class LockSearch:
         return matches_either
 
 
-def any_grant(table: LockTable, key: bytes, holder: str = "") -> LockRecord | None:
-    """Return a key's grant. For a semaphore or readers, return the first whose name has the words `holder`."""
+def any_grant(table: LockTable, key: bytes, wanted: Selection | None = None) -> LockRecord | None:
+    """Return a key's grant. For a semaphore or readers, return the first whose holder is `wanted`."""
     semaphore = table.held.semaphores.get(key)
     if semaphore is None:
         return table.held.get(key)
-    return next((held for held in semaphore.permits.values() if _is_held_by(held, holder)), None)
+    return next(
+        (held for held in semaphore.permits.values() if wanted is None or wanted.has_grant(held)), None
+    )
 
 
-def _is_held_by(held: LockRecord | None, holder: str) -> bool:
-    # The substring test is cheap, and rules out most grants.
-    return held is not None and holder in held.label and is_named(held.name, holder)
+def describes(words: str, name: str, note: str, token_name: str) -> bool:
+    """Return whether these are whole words of a call's client name or note, or are the name of its client token."""
+    return is_named(name, words) or words == token_name or (words in note and mentions(note, words))
 
 
 def _key_filter(table: LockTable, wanted: Selection, after: bytes) -> KeyFilter:
-    matches = (lambda key: wanted.has(key, table.held.get(key))) if wanted.holder else wanted.matches
+    matches = (lambda key: wanted.has(key, table.held.get(key))) if wanted.by_grant else wanted.matches
     return _OncePerGroup(table, after, matches).passes if wanted.grouped else matches
 
 

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ticketing.protocol.reports.models import is_named, mentions
 from ticketing.server.locks.manager.queues.key_lists import queue_from
 from ticketing.server.locks.manager.records import Waiter
 from ticketing.server.node.leader.transitions import Leadership
+from ticketing.server.node.management.lock_search import describes
 from ticketing.server.node.management.preconditions import require_leader, require_same_term
 from ticketing.server.node.management.scans import SLICE, Scan
 from ticketing.server.node.state.local import LocalProcess
@@ -22,14 +22,13 @@ class WaiterSelection:
     """Whole words of the client's name or of the note, or the name of the client token."""
     matches: Callable[[bytes], object] | None = None
     """One of those three texts must pass this."""
+    token_name: str = ""
+    """The whole name of the client token."""
 
     def has(self, waiter: Waiter) -> bool:
         """Return whether a waiter passes the filters on its texts."""
         name, token_name, note = waiter.session.name, waiter.session.rights.name, waiter.note
-        holder = self.holder
-        if not (
-            is_named(name, holder) or holder == token_name or (holder in note and mentions(note, holder))
-        ):
+        if self.token_name not in ("", token_name) or not describes(self.holder, name, note, token_name):
             return False
         return self.matches is None or any(self.matches(text.encode()) for text in (name, token_name, note))
 
