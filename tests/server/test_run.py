@@ -247,6 +247,24 @@ def test_settings_for_starting_over_have_the_digest_of_the_reloaded_nodes(on_loo
     on_loop(scenario())
 
 
+def test_a_reload_drops_a_commented_out_token_but_never_turns_authentication_off(
+    on_loop: Callable[[Any], Any], node_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tokens = node_file.with_name("tokens")
+    tokens.write_text(f"{FIRST}\n{SECOND}\n")
+
+    async def scenario() -> None:
+        async with service_of(load_node(node_file), monkeypatch) as (service, _node):
+            tokens.write_text(f"#{FIRST}\n{SECOND}\n")
+            assert await service.reload() is None
+            assert service.settings.node.client_tokens == (SECOND,)
+            tokens.write_text(f"#{FIRST}\n#{SECOND}\n")
+            assert "holds no secret" in str(await service.reload())
+            assert service.settings.node.client_tokens == (SECOND,)
+
+    on_loop(scenario())
+
+
 def test_files_named_by_a_failed_reload_are_watched(
     on_loop: Callable[[Any], Any], node_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
