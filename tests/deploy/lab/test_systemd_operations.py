@@ -126,7 +126,8 @@ def test_replacement_loses_no_lock_and_retires_the_old_host(operator):
 
 def test_resize_from_a_rebuilt_directory_loses_no_lock(operator):
     operator.follow("set-up", "Back up the cluster directory")
-    operator.shell("rm -r ticketing-cluster; tar -xf ticketing-cluster.tgz ticketing-cluster/ca/ca.key")
+    archive = "~/ticketing-backup/ticketing-cluster.tgz"
+    operator.shell(f"rm -r ticketing-cluster; tar -xf {archive} ticketing-cluster/ca/ca.key")
     operator.follow("set-up", "If the cluster directory is lost")
     operator.shell("ticketing deploy systemd")
     with operator.client():
