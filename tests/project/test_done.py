@@ -259,6 +259,7 @@ ROWS = [
     Row("token export --name nobody", cluster(), 2),
     Row("token use {fingerprint}", cluster("token add --files-only", mode="manual"), 9),
     Row("token remove --old --yes", cluster("token add", mode="local", **NO_RELOAD), 1),
+    Row("token tidy", cluster("token add --name shop", "token remove shop --yes --files-only", **NO_SSH), 9),
     Row("token add --name shop", cluster(mode="manual"), 9, "--files-only"),
     Row("token remove shop --yes", cluster("token add --name shop", **NO_SSH), 9, "has not confirmed"),
     Row("token rotate --finish", cluster("token rotate --kind admin"), 10, "--kind admin"),

@@ -57,6 +57,7 @@ TOKEN_EXPORT = Command("token export", "files")
 TOKEN_LIST = Command("token list", "files")
 TOKEN_REMOVE = Command("token remove", "files")
 TOKEN_ROTATE = Command("token rotate", "files")
+TOKEN_TIDY = Command("token tidy", "files")
 TOKEN_UPDATE = Command("token update", "files")
 TOKEN_USE = Command("token use", "files")
 

@@ -349,6 +349,9 @@ def _outdated_token_findings(statuses: Sequence[NodeStatus], platform: Platform)
     for name in sorted(names.union(*(status.tokens.outdated_peers for status in statuses))):
         message = f"{name} has missed a change of tokens, so it cannot accept the new ones and avoids leading"
         yield Finding("tokens_outdated", message, nodes=(name,), remedy=UpdateFiles(platform))
+    if locked := tuple(status.place for status in statuses if status.tokens.admits_no_client):
+        message = f"no client can connect to {', '.join(locked)}, because every client token in the files is revoked"
+        yield Finding("only_revoked_tokens", message, nodes=locked, remedy="run " + cmd.TOKEN_TIDY)
 
 
 def _node_list_findings(statuses: Sequence[NodeStatus], platform: Platform) -> Iterator[Finding]:

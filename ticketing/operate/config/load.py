@@ -31,7 +31,7 @@ from ticketing.operate.config.revision import read_revision
 from ticketing.operate.config.topology import check_nodes, listen_addresses
 from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.platforms import Platform
-from ticketing.protocol.reports.revocations import FINGERPRINT_CHARS
+from ticketing.protocol.reports.revocations import FINGERPRINT_CHARS, is_fingerprint
 from ticketing.server.node.settings import NodeLimits, NodeSettings, NodeSpec, cluster_digest
 from ticketing.server.raft.types import MIB, RaftSettings
 from ticketing.server.shell.fingerprints import signatures
@@ -294,7 +294,7 @@ def _secrets(
         key = "admin_tokens" if len(table.admin_token) >= SECRET_CHARS_MIN else "admin_token"
         file.problem(f"secrets.{key}", f"is shorter than {SECRET_CHARS_MIN} characters")
     for number, entry in enumerate(table.revoked, start=1):
-        if len(entry) != FINGERPRINT_CHARS or entry.strip("0123456789abcdef"):
+        if not is_fingerprint(entry):
             problem = f"must be a fingerprint of {FINGERPRINT_CHARS} digits, as `token list` shows it"
             file.problem(f"secrets.revoked[{number}]", problem)
     return tokens, tuple(secret.encode() for secret in peers), admins

@@ -11,14 +11,19 @@ from ticketing.protocol.reports.models import Count, Model
 FINGERPRINT_CHARS = 12
 Fingerprint = Annotated[str, msgspec.Meta(pattern=rf"\A[0-9a-f]{{{FINGERPRINT_CHARS}}}\Z")]
 
-REVOKED = "revoked"
-"""The `reason` of a refusal for an admin token that is in the node's files, but revoked."""
+ALL_REVOKED = "all_revoked"
+"""The `reason` of a refusal for an admin token, if it and every other one in the node's files is revoked."""
 
 
 def fingerprint(secret: str | bytes) -> str:
     """Return a hex prefix of the SHA-256 of a secret or a DER certificate."""
     content = secret.encode() if isinstance(secret, str) else secret
     return hashlib.sha256(content).hexdigest()[:FINGERPRINT_CHARS]
+
+
+def is_fingerprint(value: object) -> bool:
+    """Return whether a value has the form of a fingerprint."""
+    return isinstance(value, str) and len(value) == FINGERPRINT_CHARS and not value.strip("0123456789abcdef")
 
 
 def proof(key: bytes, revoked: str) -> str:

@@ -74,6 +74,18 @@ def extra_secrets(loaded: Loaded, wanted: Loaded) -> list[str]:
     return sorted(described(loaded) - described(wanted))
 
 
+def partition_loaded(loaded: Loaded, revoked: set[str]) -> tuple[Loaded, Loaded]:
+    """Split credentials into those that work, and those whose fingerprint is in `revoked`."""
+
+    def part(*, is_revoked: bool) -> Loaded:
+        return {
+            kind: [each for each in entries if (each.split(":")[:2][-1] in revoked) == is_revoked]
+            for kind, entries in loaded.items()
+        }
+
+    return part(is_revoked=False), part(is_revoked=True)
+
+
 def loaded_certificates(files: TlsFiles | None) -> Loaded:
     """Return the fingerprints of the node's certificate and its trusted CAs.
 

@@ -75,11 +75,15 @@ class ClusterDirectory:
 
     def name(self) -> str:
         """Return the names in the nodes' files, normally one or none. A damaged file may be about to be replaced."""
-        names = set()
+        return ", ".join(sorted({node.model.cluster.name for node in self.readable_nodes()} - {""}))
+
+    def readable_nodes(self) -> list[LoadedNode]:
+        """Like `all_nodes`, but skip each node whose files are damaged."""
+        nodes = []
         for file in node_paths(self.root):
             with contextlib.suppress(ConfigError):
-                names.add(load_node(file).model.cluster.name)
-        return ", ".join(sorted(names - {""}))
+                nodes.append(load_node(file))
+        return nodes
 
     def all_nodes(self) -> list[LoadedNode]:
         """Load every node of the cluster directory, even if `path` selects one."""

@@ -1,0 +1,103 @@
+"""The list of revoked secrets in the files, which no command shortens. The simulated nodes keep no set of their own."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from tests.support.cli_in_process import exported_secret
+from ticketing.common.inputs.problems import ConfigError
+from ticketing.operate.config.credentials.revoked_files import listed_by, listed_in
+from ticketing.operate.config.edit import set_values
+from ticketing.operate.config.load import load_node
+from ticketing.protocol.reports.revocations import fingerprint
+
+pytestmark = pytest.mark.slow
+
+
+def lists(folders):
+    return [listed_by([load_node(folder)]) for folder in folders]
+
+
+@pytest.fixture
+def hosts(make_hosts):
+    hosts = make_hosts("ssh")
+    hosts.leaked = hosts.run("token add --name leaked")["fingerprint"]
+    return hosts
+
+
+def test_only_a_removal_or_a_finished_rotation_of_a_token_is_listed(hosts):
+    old = {fingerprint(hosts.token()), fingerprint(hosts.token("admin")), hosts.leaked}
+    hosts.run("token rotate --kind peer")
+    for which in ("", "--kind admin", "leaked"):
+        hosts.run(f"token rotate {which}")
+    assert lists(hosts.directories.values()) == [set()] * 3
+    for which in ("", "--kind admin", "--name leaked"):
+        hosts.run(f"token rotate {which} --finish --yes")
+    assert lists(hosts.directories.values()) == [old] * 3
+
+
+def test_a_forced_push_from_an_old_copy_keeps_the_hosts_list(hosts, tmp_path):
+    shutil.copytree(hosts.root, tmp_path / "old")
+    hosts.run("token remove leaked --yes")
+    hosts.run("config push --force --dir old")
+    assert lists(hosts.directories.values()) == [{hosts.leaked}] * 3
+
+
+def test_a_pull_keeps_a_revocation_that_has_not_reached_the_hosts(hosts):
+    hosts.run("token remove leaked --yes --files-only")
+    hosts.run("config pull --yes")
+    hosts.run("token list")
+    assert "the revoked token leaked is still in" in hosts.output
+    hosts.refuses("token update leaked --max-held 1", 2)
+    assert hosts.run("token tidy")["names"] == ["leaked"]
+    assert not hosts.newest().named
+
+
+def test_a_revoked_secret_cannot_be_added_again(hosts, tmp_path):
+    (tmp_path / "secret").write_text(exported_secret(hosts.root, "leaked"))
+    hosts.run("token remove leaked --yes --files-only")
+    for options in ("", "--kind admin", "--name leaked"):
+        hosts.refuses(f"token add --from secret --files-only {options}", 2)
+
+
+def test_a_damaged_client_file_does_not_keep_a_removal_from_the_hosts(hosts):
+    (hosts.root / "client.toml").write_text("<<<<<<< damaged")
+    hosts.run("token remove leaked --yes")
+    assert not any(process.named for process in hosts.running.values())
+
+
+def test_the_list_takes_only_fingerprints(hosts):
+    set_values(
+        file := hosts.root / "node-1/node.toml", {"secrets.revoked": ["a pasted secret", hosts.leaked]}
+    )
+    assert listed_in(file.read_bytes()) == [hosts.leaked]
+    with pytest.raises(ConfigError, match="must be a fingerprint"):
+        load_node(file)
+
+
+def test_update_and_rotate_take_the_name_once(hosts):
+    assert hosts.run("token update leaked --max-held 1")["max_held"] == 1
+    for line in ("update --max-held 2", "update leaked --name leaked --max-held 2", "rotate a --name leaked"):
+        hosts.refuses(f"token {line}", 2)
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_out_destroys_no_file_and_git_stages_no_secret(hosts, tmp_path):
+    def git(*words):
+        return subprocess.run(
+            ["git", *words], cwd=tmp_path, capture_output=True, text=True, check=True
+        ).stdout
+
+    (tmp_path / "tracked").touch()
+    git("init")
+    git("add", "tracked")
+    (tmp_path / ".env").write_text("URL=postgresql:///shop\n")
+    (tmp_path / "empty").touch()
+    for out in (".env", "tracked"):
+        hosts.refuses(f"token add --name a --out {out}", 2)
+    assert (tmp_path / ".env").read_text() == "URL=postgresql:///shop\n"
+    for name in "ab":
+        hosts.run(f"token add --name {name} --out empty")
+        assert (tmp_path / "empty").read_text() == exported_secret(hosts.root, name) + "\n"
+    assert git("check-ignore", "empty") == "empty\n"

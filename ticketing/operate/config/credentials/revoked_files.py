@@ -1,0 +1,72 @@
+"""The list of revoked secrets in `node.toml`. See design/revocation.md. Nothing here writes a file."""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from pathlib import Path
+
+from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.values import token_spellings
+from ticketing.operate.config.directory.journal import Changes
+from ticketing.operate.config.directory.records import Removal
+from ticketing.operate.config.edit import edited_text
+from ticketing.operate.config.load import LoadedNode
+from ticketing.operate.config.named_tokens import tokens_path
+from ticketing.operate.config.stored_form import table_in, takes_keys
+from ticketing.protocol.reports.revocations import fingerprint, is_fingerprint
+
+LISTED_MAX = 10_000
+"""The files of five nodes then still fit into one Kubernetes Secret."""
+
+
+def listed_by(nodes: Iterable[LoadedNode]) -> set[str]:
+    """Return the fingerprints that any of these nodes' files lists as revoked."""
+    return {each for node in nodes for each in node.settings.node.listed_revoked}
+
+
+def listed_in(content: bytes) -> list[str]:
+    """Return the fingerprints that a `node.toml` lists as revoked, oldest first. The file may be damaged."""
+    found = table_in(content.decode(errors="replace"), "secrets").get("revoked")
+    return [each for each in found if is_fingerprint(each)] if isinstance(found, list) else []
+
+
+def with_revoked(content: bytes, fingerprints: Iterable[str], path: Path) -> bytes:
+    """Return a `node.toml` that also lists these. A file that 2.0 must still read stays as it is."""
+    text, present = content.decode("utf-8-sig"), listed_in(content)
+    if len(present) >= LISTED_MAX:
+        return content  # The nodes still store every fingerprint.
+    new = sorted(set(fingerprints) - set(present))
+    if not new or not takes_keys(text):
+        return content
+    return edited_text(text, {"secrets.revoked": [*present, *new][:LISTED_MAX]}, path).encode()
+
+
+def revoking(
+    nodes: Sequence[LoadedNode], fingerprints: Collection[str], changes: Changes | None = None
+) -> Changes:
+    """Return `changes`, extended so that the same commit lists these fingerprints in every `node.toml`."""
+    changes = dict(changes or {})
+    for node in nodes:
+        if not listed_by([node]).issuperset(fingerprints):
+            before = changes.get(node.file) or read_bytes(node.file)
+            if (after := with_revoked(before, fingerprints, node.file)) != before:
+                changes[node.file] = after
+    return changes
+
+
+def is_among(secret: str, fingerprints: Collection[str]) -> bool:
+    """Return whether a secret has one of these fingerprints, with or without its padding."""
+    return any(fingerprint(spelling) in fingerprints for spelling in token_spellings(secret))
+
+
+def leftovers(node: LoadedNode, revoked: Collection[str]) -> Iterator[tuple[Path, Removal]]:
+    """Yield each revoked token that a node's files still have, as its file and the removal that it needs."""
+    table = node.model.secrets
+    for kind, secrets, name in (
+        ("client", node.settings.node.client_tokens, table.client_tokens_file),
+        ("admin", node.settings.admin_tokens, table.admin_token_file),
+    ):
+        if found := [fingerprint(secret) for secret in secrets if is_among(secret, revoked)]:
+            yield node.file.parent / name if name else node.file, Removal(kind, found)
+    for token in node.named_tokens:
+        if found := [fingerprint(secret) for secret in token.secrets if is_among(secret, revoked)]:
+            whole = len(found) == len(token.secrets)
+            yield tokens_path(node.file), Removal(token.kind, found, [], token.name, whole)
