@@ -38,9 +38,6 @@ class ComposeOperator(Operator):
         self.shell(f"docker compose stop node-2; {self.manager} node list")
         self.follow("compose", "Replace a node")
 
-    def restart_after_leak(self):
-        self.follow("close-a-leak", "5. Close the old connections", {"ticketing": self.manager})
-
     @contextlib.contextmanager
     def without_third_node(self):
         self.shell("docker compose stop node-3")

@@ -91,8 +91,6 @@ def close_a_leak(operator):
                 for line in commands("close-a-leak", title):
                     if "FINGERPRINT" not in line.command:
                         assert "remain valid" not in manage(operator, line.command)
-        # Only new links prove that the nodes accept each other's new credentials.
-        operator.restart_after_leak()
         assert operator.healthy()["domain"] == domain
         assert "unfinished" not in manage(operator, "ticketing doctor")
 
@@ -107,11 +105,11 @@ def revoke_beside_a_stopped_node_and_an_outdated_copy(operator):
         assert loaded(operator) > wanted
         operator.beside_directory(_COPY)
         with operator.without_third_node():
-            unconfirmed = operator.try_shell(f"{operator.manager} {revoke}")
-            assert unconfirmed.returncode == UNHEALTHY
-            assert "node-3 has not confirmed" in unconfirmed.stderr
+            revoked = operator.try_shell(f"{operator.manager} {revoke}")
+            assert revoked.returncode == 0
+            assert "the files of node-3 may still have it" in " ".join(revoked.stderr.split())
         operator.healthy()
-        manage(operator, f"ticketing {revoke}")
+        manage(operator, "ticketing token tidy")
         assert loaded(operator) == wanted
 
         files = files_of_copy()

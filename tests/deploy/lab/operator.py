@@ -208,9 +208,6 @@ class Operator:
         self.prepare("d.example")
         self.follow("close-a-leak", "1. Cut off access")
 
-    def restart_after_leak(self):
-        self.follow("close-a-leak", "5. Close the old connections")
-
     @contextlib.contextmanager
     def without_third_node(self):
         self.machines["c.example"].check("systemctl stop ticketing@node-3")

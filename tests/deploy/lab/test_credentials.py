@@ -16,9 +16,6 @@ class LocalOperator(Operator):
         self.shell("ticketing node list; ticketing node stop --node 2")
         self.shell("ticketing node replace --node 2 --start --yes")
 
-    def restart_after_leak(self):
-        self.follow("close-a-leak", "5. Close the old connections", {" --supervised": ""})
-
     @contextlib.contextmanager
     def without_third_node(self):
         self.shell("ticketing node stop --node 3")

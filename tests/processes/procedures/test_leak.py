@@ -183,9 +183,8 @@ async def test_every_old_credential_is_refused_and_every_old_connection_closed(s
     await site.run_process(f"extend seat {held} --lease 250")
     await site.follow("3. Replace the CA")
     assert links.isdisjoint(site.peer_links())
-    await site.follow("4. Replace the tokens")
+    assert not re.search("still accepts|unfinished", await site.follow("4. Replace the tokens"))
     await until(lambda: not any(session.is_open for session in sessions), "the old sessions close")
-    assert not re.search("still accepts|unfinished", await site.follow("5. Close the old connections"))
 
     await asyncio.wait_for(asyncio.gather(*(each.read() for each in streams), return_exceptions=True), 30)
     assert not any(await try_all(site.session, client_tokens))
@@ -254,6 +253,7 @@ async def test_rotations_under_load_lose_no_lock_and_an_old_copy_still_revokes(s
 
     leaked = dict(load_node(site.root / "node-1").settings.node.named_tokens).popitem()[0]
     session = await site.session(A, leaked)
+    # This copy shares no admin token and no CA with the nodes any more.
     revoke = f"token remove billing --yes --config {old_copy}"
     hint = re.search(r"`ticketing (config pull.*?)`", " ".join((await site.run(revoke, 9)).split()))[1]
     await site.run(f"{hint} --yes --config {old_copy}")  # A pipe gets hints without paths.

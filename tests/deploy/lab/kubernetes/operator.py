@@ -202,10 +202,6 @@ class KubernetesOperator(Operator):
         self.shell(f"{self.manager} node replace --node 2")
         self.wait_for_pods()
 
-    def restart_after_leak(self):
-        self.follow("kubernetes", "Restart", {"ticketing-node": self._stateful_set})
-        self.wait_for_pods()
-
     @contextlib.contextmanager
     def without_third_node(self):
         self.shell(f"kubectl scale statefulset/{self._stateful_set} --replicas 2")
