@@ -43,6 +43,7 @@ ROUTES = {
     "GET /v1/history/grants": (READERS, 200),
     "GET /v1/history/usage": (READERS, 200),
     "GET /v1/history/gave-up": (READERS, 200),
+    "GET /v1/history/controls": (READERS, 200),
     "GET /v1/history/events": (READERS, 200),
     "GET /v1/waiters": (READERS, 200),
     "GET /v1/clients": (READERS, 200),

@@ -31,6 +31,8 @@ LOCK_ORDERS = {"queue": "queue", "age": "age", "lease": "lease_left", "key": "ke
 HISTORY_KINDS = ("granted", "released", "expired", "revoked")
 GAVE_UP_KINDS = TIMED_OUT, CANCELLED = ("timed_out", "cancelled")
 """How a call left a queue without a grant. The history lists these only on request."""
+REFUSED = "refused"
+"""A call that a client token's quota refused. The history stores it beside the calls that gave up."""
 HISTORY_AGO_MAX_S = 365 * 86_400
 HOT_ORDERS = ("grants", "wait", "timeouts", "refusals")
 
