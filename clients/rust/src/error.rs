@@ -259,7 +259,8 @@ impl TicketError {
 
     /// `keys` must be escaped.
     pub(crate) fn denied(operation: &str, keys: &str) -> Self {
-        let cause = "the client token is limited to other keys; ask the cluster's operator which keys it may use";
+        let cause =
+            "the client token's prefixes do not cover it; ask the cluster's operator which keys it may use";
         Self::Denied { detail: format!("cannot {operation} '{keys}': {cause}") }
     }
 
