@@ -122,6 +122,15 @@ def test_a_caller_without_a_limit_needs_a_pool(harness, client, queued):
     assert [(chr(reply[0]), reply[3]) for reply in client.replies] == [("J", frames.NO_POOL)]
 
 
+def test_a_waiter_learns_at_once_that_its_full_pool_was_removed(harness, client):
+    set_pool(harness, 1)
+    take(harness, client, 1, pool=True)
+    harness.want(client, 2, pool=True)
+    harness.lock_manager.set_controls(Controls())
+    harness.want(client, 3, limit=1)  # It must not conflict with the 10,000 of the waiter ahead.
+    assert replies(harness, client) == ["J2"]
+
+
 def test_a_pool_request_before_the_finished_upgrade_is_unsupported(harness, client):
     harness.lock_manager.pools_allowed = False
     harness.want(client, 1, pool=True)

@@ -59,7 +59,7 @@ class Group:
     - A reader has the limit SHARED. It shares its key with other readers, and queues together with locks and key sets.
     """
 
-    __slots__ = ("keys", "limit", "needs_pool", "other_limits", "waiters", "weight")
+    __slots__ = ("keys", "limit", "needs_pool", "other_limits", "shown_limit", "waiters", "weight")
 
     def __init__(
         self,
@@ -77,6 +77,8 @@ class Group:
         """How many permits the request takes. Only a semaphore's can be above 1."""
         self.needs_pool = needs_pool
         """The caller relies on the limit that the cluster stores, so `limit` is only the largest possible one."""
+        self.shown_limit = limit
+        """What a conflict with this request reports. For a caller without a limit, that is its pool's."""
         self.waiters: list[Waiter] = []
         """While queued: the request's waiter on the first key, then a copy of it on each other key."""
 

@@ -29,7 +29,9 @@ class ControlledAdmission:
                     self._replies.conflict(waiter, key, controls.pools[name].limit)
                     return True
         elif group is not None:
-            if key in controls.pools and not group.needs_pool:
+            if key in controls.pools and group.needs_pool:
+                group.shown_limit = controls.pools[key].limit
+            elif key in controls.pools:
                 self.stated_limits.note(key, waiter)
             if controls.never_fits(waiter):
                 self._replies.never_fits(waiter, key)

@@ -118,7 +118,9 @@ class GrantRule:
     def choose(self, state: ActiveKey, now_ns: int) -> Waiter | None:
         """Return the waiter of this key that the rule grants now; or None, or UNDECIDED."""
         used, smallest = self._groups.occupancy(state)
-        first = self._fronts.first(state, now_ns) if used < smallest else None
+        # A waiter that can never fit is refused even while the key is full.
+        matters = used < smallest or (state.first is not None and self._controls.never_fits(state.first))
+        first = self._fronts.first(state, now_ns) if matters else None
         if first is None or first is UNDECIDED:
             return first
         if self._controls.never_fits(first):

@@ -141,7 +141,7 @@ class GroupGrants:
         limits = self._limits_of(key)
         state = self._keys.states.get(key)
         if state is not None and state.first is not None:
-            limits.append(state.first.limit)
+            limits.append(EXCLUSIVE if state.first.group is None else state.first.group.shown_limit)
         if key in self._held or (
             state and (state.try_waiter or state.grantee or state.in_flight == RESERVED)
         ):
