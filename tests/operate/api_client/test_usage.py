@@ -18,7 +18,7 @@ from ticketing.operate.api_client.usage.figures import (
     Window,
     figures_of,
 )
-from ticketing.operate.api_client.usage.groups import Chunk, Groups
+from ticketing.operate.api_client.usage.groups import GAVE_UP, Chunk, Groups
 from ticketing.operate.console.text import ASCII, UNICODE, plain
 from ticketing.operate.console.usage_picture import picture
 from ticketing.protocol.reports.models import Ends, HistoryEvent, UsagePage, Use
@@ -52,7 +52,9 @@ def spread_of(values):
 
 
 def key_figures(uses, window, gave_up=(), **more):
-    return figures_of("k", [Chunk("k", uses, list(gave_up))], window, whole_key=True, **more)
+    return figures_of(
+        "k", [Chunk("k", uses, [(*each, GAVE_UP) for each in gave_up])], window, whole_key=True, **more
+    )
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -83,7 +85,7 @@ def test_replay_gives_the_waits_of_a_queue_with_that_limit(limit):
     replay = Replay(window, limit)
     key_figures(served(calls, 3), window, replay=replay)
     real = key_figures(served(calls, limit), window)
-    assert replay.estimate() == (limit, 150, real.wait, real.full_share)
+    assert replay.estimate() == (limit, 150, real.wait, real.full_share, limit)
 
 
 @pytest.mark.parametrize(("weight", "full_share"), [(6, 0.4), (1, 0)])
@@ -137,7 +139,7 @@ def test_groups_keep_every_row_in_order_through_their_file(monkeypatch, by_token
     for name, each in chunks.items():
         expected = [use for use in uses if (use.token_name or "" if by_token else use.key) == name]
         assert [use for chunk in each for use in chunk.uses] == expected
-    assert sum(calls for chunk in chunks["" if by_token else "a"] for _, calls in chunk.gave_up) == 50
+    assert sum(calls for chunk in chunks["" if by_token else "a"] for _, calls, _ in chunk.gave_up) == 50
 
 
 @pytest.mark.parametrize("lacking", [None, 0, 2])

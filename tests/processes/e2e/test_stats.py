@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import json
 import math
+import shlex
 import sqlite3
 import time
 from itertools import batched
@@ -84,6 +85,39 @@ async def test_estimate_for_more_permits_matches_a_real_run(cluster):
         (row,) = await locks(cluster, f"stats pool{limit} --what-if-limit {more} -o jsonl")
         print(limit, shown(row, "wait"), "estimate", shown(row, "estimate_wait"), "real", spread(real_ms))
         assert shown(row, "estimate_wait") == pytest.approx(spread(real_ms), rel=0.1, abs=100)
+
+
+async def test_the_command_after_an_estimate_applies_it_and_a_pause_adds_no_wait(cluster):
+    async def run(*words):
+        code, _, err = await asyncio.to_thread(
+            run_ticketing, *words, "--config", ".", folder=cluster.folder, within_s=60
+        )
+        assert code == 0, err
+        return err
+
+    await cluster.wait_healthy()
+    async with TicketBroker(cluster.addresses, token=cluster.token) as broker:
+        first = await broker.semaphore("gpu", 1).acquire()
+        hint = (await run("locks", "stats", "gpu", "--what-if-limit", "3")).splitlines()[-1]
+        assert "remove the limit from every caller" in hint
+        assert "states the limit 1" in await run(*shlex.split(hint.partition(": ticketing ")[2]))
+        with pytest.raises(TicketError):
+            await broker.semaphore("gpu", 1, wait=1).acquire()
+        second = await broker.semaphore("gpu", wait=1).acquire()
+        await run("pool", "disable", "gpu", "0", "--reason", "fan broken")
+        await run("locks", "pause", "gpu", "--reason", "incident")
+        waiting = asyncio.create_task(broker.semaphore("gpu", wait=60).acquire())
+        with pytest.raises(TicketError):
+            await broker.semaphore("gpu", wait=2).acquire()
+        await run("locks", "resume", "gpu")
+        for ticket in (await waiting, first, second):
+            await ticket.release()
+    (row,) = await locks(cluster, "stats gpu -o jsonl")
+    names = "grants", "gave_up", "gave_up_paused", "limit", "in_service", "controls_known"
+    assert [row[name] for name in names] == [3, 1, 1, 3, 2, True]
+    assert row["wait_max_ms"] < 1_000 < 2_000 <= row["paused_ms"]
+    notes = await run("locks", "stats", "gpu", "--what-if-limit", "4")
+    assert ("states the limit 1" in notes, "1 disabled slot" in notes) == (True, True)
 
 
 @pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])

@@ -10,9 +10,10 @@ from tests.server.history import random_history
 from tests.server.history.grants import at, batch_of, found, grant, release
 from tests.server.history.random_history import exported
 from ticketing.operate.api_client.usage.reading import uses_of
-from ticketing.protocol.reports.models import GAVE_UP_KINDS, UsagePage
-from ticketing.server.history import block_table, database
+from ticketing.protocol.reports.models import GAVE_UP_KINDS, REFUSED, UsagePage
+from ticketing.server.history import block_table, control_changes, database
 from ticketing.server.history.blocks import SPAN_TOKENS
+from ticketing.server.history.copied_events import CopiedEvent
 from ticketing.server.history.selection import use_of
 from ticketing.server.locks.token_names import holder_label
 from ticketing.server.node.management.history import Search
@@ -108,6 +109,43 @@ def test_calls_that_gave_up_are_filtered_in_both_directions(store, filters, expe
     backwards = sorted(expected, key=lambda each: -each[0])
     assert gave_up(store, limit=limit, reverse=True, **filters) == backwards
     assert exported(store)["grants"] == []
+
+
+def test_refused_calls_are_listed_only_on_request_and_hidden_from_the_query_of_2_0(store):
+    write_calls(store, [call(1), call(2)._replace(refused=True), call(3, cancelled=True)])
+    assert (gave_up(store), gave_up(store, kinds=(REFUSED,))) == ([(1, "k"), (3, "k")], [(2, "k")])
+    assert store._open().db.value("SELECT count(*) FROM gave_up WHERE cancelled IN (0, 1)") == 2
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_the_work_of_all_pages_of_calls_is_linear(store, reverse):
+    def steps(first, count):
+        write_calls(store, [call(number) for number in range(first, count)])
+        counted = []
+        store._open().db.set_progress_handler(lambda: counted.append(1), 100)
+        assert len(gave_up(store, limit=20, reverse=reverse)) == count
+        return len(counted)
+
+    assert 15 * steps(0, 200) >= steps(200, 2_000)
+
+
+def test_changes_of_controls_come_in_pages_from_both_tables_of_events(store, monkeypatch):
+    def event(number):
+        facts = {"key": "gpu", "limit": number, "why": "controls changed"}
+        name = "controls changed" if number % 3 else "other"
+        return {"number": number, "time_ms": at(number // 2), "kind": "audit", "event": name, "facts": facts}
+
+    monkeypatch.setattr(control_changes, "EXAMINED_MAX", 3)
+    store.write([batch_of(0, 0)], at(20), [event(number) for number in range(1, 20)])
+    copies = [
+        CopiedEvent(at(n // 2), "node-2", n, msgspec.json.encode(event(n)).decode()) for n in range(20, 30)
+    ]
+    store.use(lambda file: file.add_copied_events(copies, 0, 1 << 30))
+    limits, after = [], "0"
+    while after:
+        page = store.control_changes(int(after))
+        limits, after = limits + [change.limit for change in page["changes"]], page["next"]
+    assert sorted(limits) == [number for number in range(1, 30) if number % 3]
 
 
 @pytest.mark.parametrize("store", [{"max_bytes": 1 << 20}], indirect=True)

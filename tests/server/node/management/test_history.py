@@ -16,6 +16,7 @@ from ticketing.protocol import frames
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.scan import Scan
 from ticketing.server.locks.commands import ChangeOwner
+from ticketing.server.locks.manager.give_ups import EndedCalls
 from ticketing.server.locks.table.record import Ended, GroupRecord, LockRecord
 from ticketing.server.node.management import activity, recorder
 from ticketing.server.node.management.activity import KeyTotals
@@ -428,3 +429,18 @@ def test_calls_that_gave_up_take_no_room_from_the_grants_and_leave_no_gap(cluste
     (batch,) = cluster.leader.up.history.take()
     ended = sum(entry.outcome != recorder.HELD for entry in entries_of(batch))
     assert (len(batch.gave_up), ended, batch.dropped_from_ms) == (10, 1, None)
+
+
+def test_a_retry_loop_at_its_quota_gets_one_row_in_each_batch(cluster):
+    def refusals(*labels):
+        rows = [EndedCalls((b"gpu",), label, 8, False, 1, True) for label in labels]
+        for row in rows:
+            row.calls = 2
+        queries._activity.recorder.add_give_ups(rows, 1)
+
+    queries = cluster.leader.up.history
+    for _ in range(2):
+        refusals("a", "b", "a")
+        refusals("a")
+        found = [(call.label, call.calls, call.refused) for batch in queries.take() for call in batch.gave_up]
+        assert found == [("a", 6, True), ("b", 2, True)]

@@ -19,13 +19,19 @@ CHUNK_ROWS = 250
 """The merge keeps about this many rows of each run in memory."""
 
 
+GAVE_UP, PAUSED, REFUSED = range(3)
+"""Why calls got no grant: they gave up, they gave up because of a pause, or a quota refused them."""
+
+type Failed = tuple[float, int, int]
+"""A time, the number of calls that ended then without a grant, and why."""
+
+
 class Chunk(msgspec.Struct, array_like=True, gc=False):
     """Some consecutive rows of one group."""
 
     name: str
     uses: list[Use]
-    gave_up: list[tuple[float, int]]
-    """A time, and the number of calls that gave up then."""
+    gave_up: list[Failed]
 
 
 class Groups:
@@ -34,7 +40,7 @@ class Groups:
     def __init__(self, *, by_token: bool = False) -> None:
         self._name_of = attrgetter("token_name" if by_token else "key")
         self._uses: defaultdict[str, list[Use]] = defaultdict(list)
-        self._gave_up: defaultdict[str, list[tuple[float, int]]] = defaultdict(list)
+        self._gave_up: defaultdict[str, list[Failed]] = defaultdict(list)
         self._rows = 0
         self._file: IO[bytes] | None = None
         self._runs: list[list[tuple[int, int]]] = []
@@ -53,10 +59,10 @@ class Groups:
             self._uses[name or ""] += same
         self._count(len(uses))
 
-    def add_gave_up(self, events: Sequence[HistoryEvent]) -> None:
-        """Add calls that gave up."""
+    def add_gave_up(self, events: Sequence[HistoryEvent], why: int = GAVE_UP) -> None:
+        """Add calls that got no grant."""
         for event in events:
-            self._gave_up[self._name_of(event) or ""].append((event.time_ms, event.calls or 1))
+            self._gave_up[self._name_of(event) or ""].append((event.time_ms, event.calls or 1, why))
         self._count(len(events))
 
     def __iter__(self) -> Iterator[tuple[str, Iterator[Chunk]]]:

@@ -1,21 +1,27 @@
 """Read what the statistics need from all nodes, and merge it."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
-from itertools import repeat
+from functools import partial
+from itertools import groupby, repeat
 from operator import add, attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import msgspec
 
-from ticketing.operate.api_client.client import AdminClient, Reply
+from ticketing.operate.api_client.client import AdminClient, Reply, with_query
 from ticketing.operate.api_client.errors import AdminError
-from ticketing.operate.api_client.history import merged_history
+from ticketing.operate.api_client.history import merged_history, out_of_order
 from ticketing.operate.api_client.history_export import export_gave_up, merge_pages, pages_of
+from ticketing.operate.api_client.leader import SCAN_S
+from ticketing.operate.api_client.usage.controls import NO_CONTROLS, ControlHistory
 from ticketing.operate.api_client.usage.figures import Window
-from ticketing.operate.api_client.usage.groups import Groups
-from ticketing.protocol.reports.models import Coverage, HistoryEvent, Page, UsagePage, Use, parse
+from ticketing.operate.api_client.usage.groups import GAVE_UP, PAUSED, REFUSED, Groups
+from ticketing.protocol.reports import models
+from ticketing.protocol.reports.models import Coverage, HistoryEvent, Page, UsagePage, Use, parse, to_int
+from ticketing.protocol.reports.past_controls import ControlChange, ControlPage
 
 
 class Reading(NamedTuple):
@@ -28,7 +34,8 @@ class Reading(NamedTuple):
     window: Window
     """The part of the requested period that the history reaches."""
     keyless_calls: int
-    """Calls that gave up in a rush, and whose keys were not recorded."""
+    """Calls that gave up or were refused in a rush, and whose keys were not recorded."""
+    controls: ControlHistory = NO_CONTROLS
 
 
 async def read_usage(
@@ -49,19 +56,84 @@ async def read_usage(
 
     def add_gave_up(events: list[HistoryEvent]) -> None:
         nonlocal keyless_calls, newest_ms
-        groups.add_gave_up([event for event in events if event.key])
+        for why, same in groupby((event for event in events if event.key), partial(_why, controls)):
+            groups.add_gave_up(list(same), why)
         keyless_calls += sum(event.calls or 1 for event in events if not event.key)
         newest_ms = max(newest_ms, *(int(event.time_ms) for event in events))
 
     replies = await merge_pages(client, lambda address: _pages(client, address, query), _merged, add_uses)
-    replies = await export_gave_up(client, replies, {**query, "kinds": None}, add_gave_up)
+    nodes = await asyncio.gather(*(_controls_of(client, reply, query.get("key")) for reply in replies))
+    controls = _merged_controls([page for _, page in nodes if page], max(now_ms, newest_ms))
+    replies = []
+    for reply, page in nodes:
+        # A node of 2.0 has neither controls nor refusals, and would reject that kind.
+        kinds = ",".join((*models.GAVE_UP_KINDS, models.REFUSED)) if page else None
+        replies += await export_gave_up(client, [reply], {**query, "kinds": kinds}, add_gave_up)
     merged = merged_history(replies, 0)
     coverage = None if merged is None else parse(Coverage, merged)
     to_ms = max(now_ms, newest_ms)  # This machine's clock may lag.
     if query.get("until_ms") is not None:
         to_ms = min(to_ms, query["until_ms"])
     from_ms = max(query.get("since_ms") or 0, int((coverage and coverage.since_ms) or 0))
-    return Reading(replies, coverage, Window(min(from_ms, to_ms), to_ms), keyless_calls)
+    return Reading(replies, coverage, Window(min(from_ms, to_ms), to_ms), keyless_calls, controls)
+
+
+def _why(controls: ControlHistory, call: HistoryEvent) -> int:
+    """A pause is the cause if it took at least half of the call's wait."""
+    if call.what == models.REFUSED:
+        return REFUSED
+    ended_ms, waited_ms = int(call.time_ms), max(1, int(call.waited_ms or 0))
+    paused_ms = controls.of(call.key).pauses.within(ended_ms - waited_ms, ended_ms)
+    return PAUSED if 2 * paused_ms >= waited_ms else GAVE_UP
+
+
+async def _controls_of(
+    client: AdminClient, reply: Reply, key: str | None
+) -> tuple[Reply, ControlPage | None]:
+    """Return the reply, or a new one with an error, and the node's first page with the changes of all its pages."""
+    if reply.body is None:
+        return reply, None
+
+    async def fetch(after: int | None) -> ControlPage:
+        target = with_query("/v1/history/controls", {"key": key, "after": after})
+        return parse(ControlPage, await client.call(reply.address, "GET", target, timeout_s=SCAN_S))
+
+    try:
+        first = page = await fetch(None)
+        changes: list[ControlChange] = [*page.changes]
+        while after := to_int(page.next):
+            page = await fetch(after)
+            changes += page.changes
+            if page.next and (to_int(page.next) or 0) <= after:
+                raise out_of_order(reply.address)
+    except AdminError as error:
+        return reply if error.code == "not_found" else Reply(reply.name, reply.address, None, error), None
+    return reply, msgspec.structs.replace(first, changes=tuple(changes))
+
+
+def _merged_controls(pages: Sequence[ControlPage], to_ms: int) -> ControlHistory:
+    def rank(page: ControlPage) -> tuple[bool, list[int]]:
+        # The leader's state comes first, because it has the clock of the latest changes.
+        return not page.stale, [to_int(each) or 0 for each in (page.state.version if page.state else ())]
+
+    if not pages:
+        return NO_CONTROLS
+    state = max(pages, key=rank).state
+    since_ms = min((page.since_ms for page in pages if page.since_ms), default=0)
+    changes = (change for page in pages for change in page.changes)
+    return ControlHistory(changes, state, since_ms, to_ms)
+
+
+async def is_semaphore(client: AdminClient, replies: Sequence[Reply], key: str) -> bool:
+    """Return whether a key's latest grant is known to be a permit. A `Use` with the limit 1 can also be a lock."""
+    for reply in replies:
+        if reply.body is not None:
+            with suppress(AdminError):
+                target = with_query("/v1/history", {"key": key, "limit": 1})
+                body = await client.call(reply.address, "GET", target, timeout_s=SCAN_S)
+                if events := parse(models.History, body).events:
+                    return events[0].slot is not None
+    return False
 
 
 async def _pages(

@@ -1,4 +1,4 @@
-"""Collects the calls that queued and then timed out or were cancelled, for the history.
+"""Collects the calls that queued and then timed out or were cancelled, or that a quota refused, for the history.
 
 A call that waits longer than 255 s is a series of requests, so the timeout of a longest request need not end it. Such
 a request has *lapsed*. Its call has timed out only if no further request follows.
@@ -25,42 +25,41 @@ _Kind = tuple[tuple[bytes, ...], str, int, bool, int]
 
 
 class EndedCalls:
-    """One call that gave up, or several alike. `ended_ns` is the latest end, and `waited_ns` the sum of the waits."""
+    """One call without a grant, or several alike. `ended_ns` is the latest end, and `waited_ns` the sum of waits."""
 
-    __slots__ = ("calls", "cancelled", "ended_ns", "keys", "label", "limit", "waited_ns", "weight")
+    __slots__ = ("calls", "cancelled", "ended_ns", "keys", "label", "limit", "refused", "waited_ns", "weight")
 
     def __init__(
-        self, keys: tuple[bytes, ...], label: str, limit: int, cancelled: bool, weight: int = 1
+        self, keys: tuple[bytes, ...], label: str, limit: int, cancelled: bool, weight: int, refused: bool
     ) -> None:
         self.keys = keys
         self.label = label
         self.limit = limit
         self.weight = weight
         self.cancelled = cancelled
+        self.refused = refused
         self.calls = self.waited_ns = self.ended_ns = 0
 
 
-class GiveUps:
-    """The node's housekeeping empties this with `take`."""
+class _Rows:
+    """A bounded number of rows for each second."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, refused: bool) -> None:
+        self._refused = refused
         self._rows: list[EndedCalls] = []
         self._bulk: dict[_Kind, EndedCalls] = {}
         self._singles_left = ROWS_PER_S
         self._second_ends_ns = 0
-        self._lapsed: deque[tuple[Waiter, bytes]] = deque()
-        """In the order of their timeouts. Each has queued for 255 s, so the limit on waiters bounds them."""
-        self._unrenewed: dict[tuple[int, bytes], int] = {}
-        """Their number by `first_us` and key, less the renewals. Calls can begin in the same microsecond."""
 
     def add(self, waiter: Waiter, key: bytes, ended_ns: int, *, cancelled: bool) -> None:
-        """Count a call that has left the queue for good."""
-        keys = (key,) if waiter.group is None else waiter.group.keys
-        session, limit = waiter.session, waiter.limit
+        """Count a call."""
+        group, session = waiter.group, waiter.session
+        keys = (key,) if group is None else group.keys
+        limit = 0 if group is not None and group.needs_pool else waiter.limit  # That one is a placeholder.
         if self._singles_left:
             self._singles_left -= 1
             label = holder_label(session.name, session.rights.name, waiter.note)
-            row = EndedCalls(keys, label, limit, cancelled, waiter.weight)
+            row = EndedCalls(keys, label, limit, cancelled, waiter.weight, self._refused)
             self._rows.append(row)
         else:
             row = self._bulk_row((keys, session.rights.name, limit, cancelled, waiter.weight))
@@ -74,7 +73,8 @@ class GiveUps:
         row = self._bulk.get(kind)
         if row is None:
             keys, token_name, limit, cancelled, weight = kind
-            row = self._bulk[kind] = EndedCalls(keys, holder_label("", token_name), limit, cancelled, weight)
+            label = holder_label("", token_name)
+            row = self._bulk[kind] = EndedCalls(keys, label, limit, cancelled, weight, self._refused)
         return row
 
     def take(self, now_ns: int) -> list[EndedCalls]:
@@ -85,6 +85,31 @@ class GiveUps:
             self._bulk.clear()
             self._singles_left, self._second_ends_ns = ROWS_PER_S, now_ns + SECOND
         return rows
+
+
+class GiveUps:
+    """The node's housekeeping empties this with `take`."""
+
+    def __init__(self) -> None:
+        self._gave_up = _Rows(refused=False)
+        self._refused = _Rows(refused=True)
+        """These have their own bound, because a retry loop can cause thousands a second."""
+        self._lapsed: deque[tuple[Waiter, bytes]] = deque()
+        """In the order of their timeouts. Each has queued for 255 s, so the limit on waiters bounds them."""
+        self._unrenewed: dict[tuple[int, bytes], int] = {}
+        """Their number by `first_us` and key, less the renewals. Calls can begin in the same microsecond."""
+
+    def add(self, waiter: Waiter, key: bytes, ended_ns: int, *, cancelled: bool) -> None:
+        """Count a call that has left the queue for good."""
+        self._gave_up.add(waiter, key, ended_ns, cancelled=cancelled)
+
+    def add_refused(self, waiter: Waiter, key: bytes) -> None:
+        """Count a call that a quota has refused, at the time of its latest request."""
+        self._refused.add(waiter, key, waiter.read_ns, cancelled=False)
+
+    def take(self, now_ns: int) -> list[EndedCalls]:
+        """Remove and return the finished rows."""
+        return self._gave_up.take(now_ns) + self._refused.take(now_ns)
 
     # --- calls of more than one request; `key` is always the call's first key
 

@@ -4,7 +4,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from heapq import nlargest
 from itertools import islice
 from operator import attrgetter
@@ -14,6 +14,10 @@ import msgspec
 
 from ticketing.common.units import MS, SECOND
 from ticketing.protocol.reports import models, timeline
+from ticketing.protocol.reports.controls import LowCaller
+from ticketing.protocol.reports.past_controls import ControlState, PauseState, PoolState
+from ticketing.server.locks.controls import Controls
+from ticketing.server.locks.table.index import HeldKeys
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.token_names import split_label
 from ticketing.server.node.leader.transitions import Leadership
@@ -28,7 +32,7 @@ from ticketing.server.node.management.recorder import (
     rows_of,
     running_entry,
 )
-from ticketing.server.node.management.scans import SLICE, Scan, grant_slices
+from ticketing.server.node.management.scans import SLICE, Landmarks, Scan, grant_slices
 from ticketing.server.node.management.status import as_json
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.local import LocalProcess
@@ -100,6 +104,9 @@ class HistoryQueries:
     _shell: Shell
     _leadership: Leadership
     _activity: Activity
+    _landmarks: Landmarks = field(default_factory=Landmarks)
+    _controls: Controls | None = None
+    _controls_since_ms: int = 0
 
     @property
     def held(self) -> int:
@@ -118,6 +125,7 @@ class HistoryQueries:
     def take(self) -> list[Batch]:
         """Return what has happened since the previous call. Nothing has until the node joins a domain."""
         activity, member = self._activity, self._local.member
+        self._watch_controls()
         if member is not None:
             table = member.state.table
             activity.collect(table, self._shell.elapsed_ns(), leading=self._leadership.leader is not None)
@@ -131,10 +139,8 @@ class HistoryQueries:
             return []
         table, key, limit = member.state.table, search.key, search.limit
         found: deque[tuple[LockRecord, bytes]] = deque(maxlen=limit)
-        if semaphore := table.held.semaphores.get(key):
-            found += islice(search.running_among(reversed(semaphore.permits.values())), limit)
-        elif key:
-            found += search.running_among([table.held[key]] if key in table.held else [])
+        if key:
+            found += islice(search.running_among(reversed(_holders_of(table.held, key))), limit)
         elif search.prefix or search.holder or search.note or search.token or search.until_ms < now_ms:
             with closing(grant_slices(self._local)) as slices:
                 for records in slices:
@@ -149,22 +155,32 @@ class HistoryQueries:
         member, now_ms = self._local.member, self._shell.wall_ns() // MS
         if member is None or not self._lists_running(search, now_ms):
             return NONE_HELD
-        newest = next((held.token for held in newest_grants(member.state.table)), 0)
+        table = member.state.table
+        newest = next((held.token for held in newest_grants(table)), 0)
+        # A page examines one slice, however little it selects.
+        if search.key:
+            records = _above(_holders_of(table.held, search.key), after)[:SLICE]
+        else:
+            records = yield from self._slice_after(table.held, after)
         rows: list[GrantRow] = []
-        with closing(grant_slices(self._local)) as slices:
+        for held, key in search.running_among(records):
+            if len(rows) >= models.PAGE_MAX and held.token != rows[-1].token:
+                return HeldPage(rows, rows[-1].token, newest)
+            rows += rows_of(running_entry(held, now_ms), key)
+        return HeldPage(rows, records[-1].token if len(records) == SLICE else None, newest)
+
+    def _slice_after(self, index: HeldKeys, after: int) -> Scan[list[LockRecord]]:
+        """Return the `SLICE` oldest grants above a fencing token, or fewer if no more are held."""
+        found: list[LockRecord] = []
+        with closing(grant_slices(self._local, self._landmarks.start_for(index, after))) as slices:
             for records in slices:
-                following = records[bisect_right(records, after, key=attrgetter("token")) :]
-                candidates = (held for held in following if not search.key or search.key in held.keys)
-                for held, key in search.running_among(candidates):
-                    if len(rows) >= models.PAGE_MAX and held.token != rows[-1].token:
-                        return HeldPage(rows, rows[-1].token, newest)
-                    rows += rows_of(running_entry(held, now_ms), key)
-                if (
-                    following and len(records) == SLICE
-                ):  # A page examines one slice, however little it selects.
-                    return HeldPage(rows, records[-1].token, newest)
-                yield
-        return HeldPage(rows, None, newest)
+                found += _above(records, after)
+                if len(found) >= SLICE or len(records) < SLICE:
+                    break
+                if not found:
+                    self._landmarks.add(records[-1])
+                    yield
+        return found[:SLICE]
 
     def _lists_running(self, search: Search, now_ms: int) -> bool:
         member = self._local.member
@@ -181,6 +197,37 @@ class HistoryQueries:
             if each.event.what in search.kinds and each.event.time_ms <= search.until_ms
         )
         return as_json({"events": events[: search.limit]}) | as_json(stored.coverage) | {"stale": self.stale}
+
+    def _watch_controls(self) -> None:
+        """Note when the controls changed. If the event of a change is lost, this bounds the time that is unknown."""
+        controls = self._local.controls.controls
+        if controls is not self._controls and controls != self._controls:
+            self._controls_since_ms = self._shell.wall_ns() // MS
+        self._controls = controls
+
+    def controls(self, key: bytes) -> ControlState:
+        """Return the controls that this node has now. With a key, leave out the other pools."""
+        self._watch_controls()
+        document, leader = self._local.controls, self._leadership.leader
+        controls, callers = document.controls, []
+        pools = {name: pool for name, pool in controls.pools.items() if key in (b"", name.encode())}
+        if key and pools and leader is not None:
+            callers = leader.lock_manager.stated_limits(key, self._shell.elapsed_ns())
+        stated = tuple(LowCaller(each.name, each.token_name or None, each.limit) for each in callers)
+        return ControlState(
+            self._shell.wall_ns() // MS,
+            self._controls_since_ms,
+            tuple(map(str, document.version)) if document.exists else (),
+            tuple(
+                PoolState(name, pool.limit, tuple(sorted(pool.disabled)), pool.changed_ms, stated)
+                for name, pool in pools.items()
+            ),
+            tuple(
+                PauseState(name, prefix, pause.since_ms)
+                for prefix, pauses in ((False, controls.keys), (True, controls.prefixes))
+                for name, pause in pauses.items()
+            ),
+        )
 
     def hot(
         self, order: str, prefix: bytes, limit: int, matches: Callable[[bytes], object] | None
@@ -212,6 +259,17 @@ class HistoryQueries:
             for key in hottest
         )
         return as_json(models.HotKeys(rows, round((now_ns - activity.window_since_ns) / SECOND, 1)))
+
+
+def _holders_of(index: HeldKeys, key: bytes) -> list[LockRecord]:
+    """Return the running grants of a key or a semaphore, oldest first."""
+    if semaphore := index.semaphores.get(key):
+        return list(semaphore.permits.values())
+    return [index[key]] if key in index else []
+
+
+def _above(records: list[LockRecord], token: int) -> list[LockRecord]:
+    return records[bisect_right(records, token, key=attrgetter("token")) :]
 
 
 def _occurrences(row: GrantRow, until_ms: int) -> Iterator[timeline.Occurrence]:

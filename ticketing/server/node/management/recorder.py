@@ -127,7 +127,7 @@ class Entry(NamedTuple):
 
 
 class GaveUp(NamedTuple):
-    """A call that queued and then timed out or was cancelled. Only the leader knows of it, so a crash can lose it."""
+    """A call that timed out, was cancelled or met a quota. Only the leader knows of it, so a crash can lose it."""
 
     keys: bytes
     """As in `Entry`. It is empty in a row that counts the calls of too many keys."""
@@ -142,6 +142,8 @@ class GaveUp(NamedTuple):
     calls: int
     """A row of several calls has their latest end, their mean wait, and only the token name in its label."""
     weight: int = 1
+    refused: bool = False
+    """A quota refused the call."""
 
 
 NO_DETAILS: Final = (None, False, None, "", "")
@@ -302,6 +304,8 @@ class Recorder:
         self._ends_bytes = 0
         """What the ends of the open batch take of that."""
         self._gave_up_bytes = 0
+        self._refused_at: dict[tuple[bytes, str, int, int], int] = {}
+        """Where the open batch has the refusals of some keys, label, limit and weight."""
         self._refresh_ns = 0
         self._unseen_token = 0
         """Running grants from this fencing token on are in no batch yet."""
@@ -310,6 +314,7 @@ class Recorder:
         """Follow a table that was formed, resumed or installed from a snapshot."""
         self._batch = Batch(_position(table), self._shell.wall_ns() // MS)
         self._unseen_token = self._ends_bytes = self._gave_up_bytes = 0
+        self._refused_at.clear()
 
     def add(self, ends: list[Ended], revocations: dict[int, Cause]) -> None:
         """Queue at least one ended grant. Those that do not fit are dropped."""
@@ -342,14 +347,24 @@ class Recorder:
         if not self.enabled:
             return
         wall_offset_ns = self._shell.wall_ns() - self._shell.elapsed_ns()
+        queued = self._batch.gave_up
         for row in rows:
             if self._gave_up_bytes >= GAVE_UP_BYTES:
                 break
             keys, limit = b" ".join(row.keys), permit_limit(row.limit)
-            self._gave_up_bytes += GRANT_BYTES + len(keys) + 4 * len(row.label)
             ended_ms, waited_ms = (row.ended_ns + wall_offset_ns) // MS, row.waited_ns // row.calls // MS
             call = (keys, row.label, limit, row.limit == SHARED, row.cancelled)
-            self._batch.gave_up.append(GaveUp(*call, ended_ms, waited_ms, next_token, row.calls, row.weight))
+            # A retry loop gets one row in each batch, so that it does not displace the calls that gave up.
+            at = len(queued)
+            if row.refused:
+                at = self._refused_at.setdefault((keys, row.label, limit, row.weight), at)
+            calls = row.calls + (queued[at].calls if at < len(queued) else 0)
+            new = GaveUp(*call, ended_ms, waited_ms, next_token, calls, row.weight, row.refused)
+            if at < len(queued):
+                queued[at] = new
+            else:
+                queued.append(new)
+                self._gave_up_bytes += GRANT_BYTES + len(keys) + 4 * len(row.label)
 
     def mark_dropped(self, from_ms: int = 0) -> None:
         """Note that the open batch lacks grants, from its start or from an earlier time."""
@@ -365,6 +380,7 @@ class Recorder:
         batch.queued_bytes = max(self._ends_bytes, self._add_new_grants(table))
         self._room_bytes -= batch.queued_bytes
         self._ends_bytes = self._gave_up_bytes = 0
+        self._refused_at.clear()
         refreshes = current and now_ns >= self._refresh_ns
         if refreshes:
             self._refresh_ns = now_ns + REFRESH_NS

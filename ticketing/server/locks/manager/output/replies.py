@@ -102,6 +102,8 @@ class Replies:
         """Reply `B`, and count the refusal for the waiter's token."""
         rights = waiter.session.rights
         add_count(self._stats.quota_refusals, rights.name, 1)
+        if not self._controls.paused_key(waiter, key):  # A higher quota would not have helped that call.
+            self._stats.give_ups.add_refused(waiter, key)
         if rights.max_held is not None and waiter.weight > max(1, rights.max_held):
             explanation = frames.Explanation(frames.Cause.OVER_QUOTA, key, rights.max_held, rights.name)
             self._explain(waiter.session, frames.encode_explanation(waiter.owner, explanation))
