@@ -35,6 +35,7 @@ class Report:
     faults: dict[str, int] = field(default_factory=dict)
     skipped: dict[str, int] = field(default_factory=dict)
     operations: dict[str, int] = field(default_factory=dict)
+    control_changes: int = 0
     fenced_writes: int = 0
     stale_writes_refused: int = 0
     elections: int = 0
@@ -72,6 +73,7 @@ class Report:
             f"{self.rounds} rounds, {sum(self.faults.values())} faults: {_counts(self.faults)}",
             f"skipped: {_counts(self.skipped)}",
             f"operations: {sum(self.operations.values())}: {_counts(self.operations)}",
+            f"{self.control_changes} changes of pools and pauses",
             f"{self.fenced_writes} fenced writes, {self.stale_writes_refused} refused as stale",
             f"{self.elections} elections, highest term {self.terms}; the clock gate closed {self.gate_closings} times",
             f"{self.node_starts} node starts, {self.client_starts} client starts",

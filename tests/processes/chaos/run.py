@@ -10,12 +10,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.processes.chaos.cluster import OPERATOR, ChaosCluster
+from tests.processes.chaos.controls import ControlOperator
 from tests.processes.chaos.forwarder import Paths
 from tests.processes.chaos.nemesis import Nemesis
 from tests.processes.chaos.plan import Plan
 from tests.processes.chaos.report import LongGap, Report, read_node_logs
 from tests.processes.chaos.stalls import Stalls
 from tests.processes.workload import ledger
+from tests.processes.workload.controls import Confirmed
 from tests.processes.workload.process import Client
 from tests.processes.workload.record import ClientRecords, read_lines, read_records
 from tests.processes.workload.workers import CHAOS, FINISH_S, POOLS, SEATS
@@ -32,6 +34,8 @@ PROGRAMS = 3
 FORMED_S = 60.0
 GRANTS_AGAIN_S = 30.0
 """After the last fault, every hot key must be granted within the longest lease plus an election and a margin."""
+CONTROLS_S = 60.0
+"""A healthy cluster must confirm a few changes of the controls within this time."""
 GAPS_REPORTED = 5
 BEFORE_GAP_S = 10.0
 """How much of the log before a gap is reported with it."""
@@ -102,17 +106,20 @@ async def _run_workload(
     )
     with (options.folder / "chaos.log").open("w", buffering=1) as log, Stalls() as stalls:
         nemesis = Nemesis(cluster, net, clients, plan, paths, lambda line: print(line, file=log))
+        operator = ControlOperator(cluster, options.seed, nemesis.note)
         await cluster.make(by_majority=options.by_majority)
         for machine in cluster.node_hosts:
             machine.start()
         began = time.monotonic()
         async with _supervised(cluster, nemesis):
             assert await cluster.until_complete(FORMED_S), _logs(cluster)
+            await asyncio.wait_for(operator.create_pools(), CONTROLS_S)
             for client in clients:
                 client.start()
             try:
-                await nemesis.inject_until(began + options.seconds)
-                nemesis.timeline.finish(time.monotonic())
+                async with _changing_controls(operator, nemesis):
+                    await nemesis.inject_until(began + options.seconds)
+                    nemesis.timeline.finish(time.monotonic())
                 await _wind_down(clients, nemesis, report)
             finally:
                 nemesis.active = False
@@ -129,7 +136,8 @@ async def _run_workload(
     report.violations += [error for client in clients for error in client.errors]
     report.client_starts = sum(len(client.files) for client in clients)
     report.node_starts = sum(machine.starts for machine in cluster.machines.values())
-    _check_history(seen, report)
+    report.control_changes = len(operator.changes)
+    _check_history(seen, operator.changes, report)
     return seen
 
 
@@ -158,6 +166,24 @@ async def _supervised(cluster: ChaosCluster, nemesis: Nemesis) -> AsyncIterator[
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@contextlib.asynccontextmanager
+async def _changing_controls(operator: ControlOperator, nemesis: Nemesis) -> AsyncIterator[None]:
+    """Change the controls during the block, and lift them all afterwards."""
+    task = asyncio.create_task(operator.run())
+    try:
+        yield
+        operator.finish()
+        if not nemesis.violations:
+            await asyncio.wait_for(task, CONTROLS_S)
+    except TimeoutError:
+        if not task.cancelled():
+            raise
+        nemesis.violations.append(f"not confirmed after the last fault: {operator.changes[-1].change}")
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
 
 
 async def _wind_down(clients: list[Client], nemesis: Nemesis, report: Report) -> None:
@@ -258,11 +284,11 @@ def _liveness(nemesis: Nemesis, seen: ClientRecords, stalls: Stalls, report: Rep
         )
 
 
-def _check_history(seen: ClientRecords, report: Report) -> None:
+def _check_history(seen: ClientRecords, controls: list[Confirmed], report: Report) -> None:
     report.operations = seen.outcomes
     report.violations += seen.errors
     try:
-        seen.check()
+        seen.check(controls)
     except Violation as violation:
         report.violations.append(str(violation))
     if not seen.history.holds:

@@ -83,6 +83,7 @@ def test_short_run_has_no_violation(tmp_path: Path) -> None:
     assert report["operations"]["acquire: granted"] > 100
     for method in ("lock", "lock_all", "semaphore", "reader"):
         assert report["operations"][f"{method}: granted"] > 5
+    assert report["control_changes"] > 10
     assert report["fenced_writes"] > 20
     assert report["majority_could_serve_s"] > 5
 

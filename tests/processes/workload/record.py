@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from tests.processes.workload import expiries
+from tests.processes.workload.controls import Confirmed, Granted, check_controls
 from tests.sim.history import LOST, History, Hold, Request, one_holder, tokens_rise
 from tests.sim.history.queue import first_come_first_served
 from tests.sim.history.releases import not_held_is_true
@@ -192,8 +193,10 @@ class ClientRecords:
         ):
             self._expiries[_expiry_scope(hold.request.key)].append(expiry)
 
-    def check(self) -> None:
-        """Raise `Violation` for the first broken rule."""
+    def check(self, controls: Sequence[Confirmed] = ()) -> None:
+        """Raise `Violation` for the first broken rule. `controls` are an operator's changes, in order."""
+        if controls:
+            check_controls(controls, self._grants())
         self.history.check()
         tokens_rise(self.mixed)
         not_held_is_true(self.mixed)
@@ -210,6 +213,13 @@ class ClientRecords:
         one_holder(by_resource)
         _readers_exclude_writers(readers, by_resource.holds)
         first_come_first_served(by_queue)
+
+    def _grants(self) -> Iterable[Granted]:
+        for hold in self.history.holds:
+            yield Granted(hold, (hold.key.decode(),), ())
+        for call, resources in self._mixed_grants:
+            slots = (int(each.rpartition("/")[2]) for each in resources if call.method == "semaphore")
+            yield Granted(call.hold, call.keys, tuple(slots))
 
     def _may_be_skipped(self, hold: Hold) -> bool:
         return expiries.explain_a_skip(self._expiries[_expiry_scope(hold.key)], hold, self.history)

@@ -23,9 +23,11 @@ SEATS = tuple(f"seat-{number}" for number in range(16))
 """Keys that are taken both singly and in overlapping sets."""
 READ_SEATS = 2
 """Readers use only this many seats, so that they often meet."""
-POOLS = {"pool-1": 1, "pool-3": 3, "pool-6": 6}
-"""Semaphore names and limits."""
-WEIGHTS = {"pool-6": (1, 1, 2, 3, 6)}
+STORED_POOL = "pool-4"
+"""Its callers state no limit, so an operator must create it before any mixed worker starts."""
+POOLS = {"pool-1": 1, "pool-3": 3, "pool-6": 6, STORED_POOL: 4}
+"""Semaphore names and limits. An operator may lower a limit for a while."""
+WEIGHTS = {"pool-6": (1, 1, 2, 3, 6), STORED_POOL: (1, 1, 2)}
 """The weights to draw from, for the semaphores that have any."""
 WRITE_SHARE = 0.35
 KEPT_LEASE_S = 250
@@ -318,9 +320,8 @@ class Workload:
         if target.method == "reader":
             return broker.lock(key, shared=True, on_retry=on_retry, **options).acquire()
         if target.method == "semaphore":
-            return broker.semaphore(
-                key, POOLS[key], weight=target.weight, on_retry=on_retry, **options
-            ).acquire()
+            limit = None if key == STORED_POOL else POOLS[key]
+            return broker.semaphore(key, limit, weight=target.weight, on_retry=on_retry, **options).acquire()
         arguments = {"lock": (key,), "lock_all": (target.keys,)}[target.method]
         return getattr(broker, target.method)(*arguments, **options, on_retry=on_retry).acquire()
 
@@ -372,7 +373,7 @@ def _mixed(rng: Random) -> Target:
     if method == "reader":
         return Target(method, (rng.choice(SEATS[:READ_SEATS]),))
     if method == "semaphore":
-        (name,) = rng.choices(list(POOLS), (1, 6, 5))
+        (name,) = rng.choices(list(POOLS), (1, 6, 5, 5))
         return Target(method, (name,), rng.choice(WEIGHTS.get(name, (1,))))
     size = rng.choices((2, 4, len(SEATS)), (20, 8, 1))[0] if method == "lock_all" else 1
     return Target(method, tuple(rng.sample(SEATS, size)))
