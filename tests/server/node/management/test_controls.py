@@ -139,6 +139,26 @@ def test_a_timed_pause_ends_with_an_event():
     assert actions == ["pause_began", "pause_ended"]
 
 
+def test_a_leader_with_a_wrong_clock_refuses_only_a_timed_pause():
+    cluster = formed()
+    leader = cluster.leader
+    leader.wall_offset_ns -= 3_600 * SECOND
+    cluster.world.until(lambda: leader.up.status().clock.gate == "closed")
+    with pytest.raises(CannotError, match="pause without --for"):
+        leader.up.controls.change(PAUSE._replace(for_s=1_800), "ops", print)
+    assert confirmed(cluster, PAUSE).changed
+
+
+def test_a_step_of_the_leaders_clock_ends_no_timed_pause():
+    cluster = formed()
+    confirmed(cluster, PAUSE._replace(for_s=1_800))
+    cluster.leader.wall_offset_ns += 3_600 * SECOND
+    cluster.leader.call(cluster.leader.up.controls.tick)
+    cluster.leader.wall_offset_ns -= 3_600 * SECOND
+    cluster.world.run(20 * SECOND)
+    assert cluster.leader.up.controls.listing().pauses
+
+
 def test_an_unfinished_upgrade_and_a_held_lock_are_refused():
     leader = formed(cluster_version=2).leader
     with pytest.raises(CannotError, match="ticketing finish-upgrade"):

@@ -103,6 +103,10 @@ class ServingLeader:
         self.serving = False
         self.update_budget()
 
+    def clocks_agree(self, now_ns: int, wall_ns: int) -> bool:
+        """Return whether this leader may trust its wall clock."""
+        return self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
+
     def begin_iteration(self, now_ns: int, wall_ns: int) -> bool:
         """Set the proposal budget and the gate for this iteration, and return whether the gate is open.
 
@@ -111,7 +115,7 @@ class ServingLeader:
         if self._slack <= 0:
             self.update_budget()
         self.lock_manager.proposals.wall_ms = wall_ns // MS
-        is_open = self._standalone or gate_open(self._clock, self.raft, now_ns, wall_ns)
+        is_open = self.clocks_agree(now_ns, wall_ns)
         if self._table.next_token >= self._records.stored_mark or self.token_raise.pending:
             is_open = False
         if is_open is not self._gate_open:

@@ -14,7 +14,7 @@ from ticketing.server.node.bootstrap.records import DomainRecords
 from ticketing.server.node.clients import Clients
 from ticketing.server.node.clock.gate import ClockGate, read_together
 from ticketing.server.node.leader.covers import CoverIssuer
-from ticketing.server.node.leader.state import ServingLeader, gate_open, settled_gate
+from ticketing.server.node.leader.state import ServingLeader, settled_gate
 from ticketing.server.node.leader.summaries import QueueSummary, ReceivedSummary, SummarySender
 from ticketing.server.node.membership.coordinator import Coordinator
 from ticketing.server.node.membership.fitness import Unfit, choose_handover
@@ -177,7 +177,7 @@ class Leadership:
         now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
         if leader.serving:
             leader.propose(now_ns)  # Commands that were already decided must not wait through a pause.
-        agree = self._local.settings.standalone or gate_open(self._clock, leader.raft, now_ns, wall_ns)
+        agree = leader.clocks_agree(now_ns, wall_ns)
         under_way = leader.token_raise.step(now_ns, wall_ns, clocks_agree=agree)
         leader.update_budget()
         return under_way and not self._shell.disk_fault() and not self._journal.majority_overdue

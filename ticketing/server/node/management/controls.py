@@ -16,6 +16,7 @@ from ticketing.protocol.reports.controls import (
 )
 from ticketing.protocol.reports.models import AuditAction, ControlSummary, PauseInfo
 from ticketing.server.locks.controls import Controls, Decision, Pool
+from ticketing.server.node.clock.gate import read_together
 from ticketing.server.node.errors import CannotError
 from ticketing.server.node.leader.state import ServingLeader
 from ticketing.server.node.leader.transitions import Leadership
@@ -104,7 +105,8 @@ class ControlCommands:
 
     def change(self, change: Change, who: str, done: Callable[[Changed | None], None]) -> None:
         """Make a change, or raise `CannotError`. `done` gets None if the outcome is unknown."""
-        now_ns, leader, before = self._begin_iteration(), self._leader(), self._current()
+        self._begin_iteration()
+        leader, before = self._leader(), self._current()
         if self._local.cluster_version < FINISHED:
             message = "pools and pauses need a finished upgrade; run `ticketing finish-upgrade`"
             raise CannotError("no_control", message, reason="unfinished_upgrade")
@@ -112,10 +114,15 @@ class ControlCommands:
         if change.action is Action.SET and manager.groups.is_lock(key):
             message = f"'{change.key}' is in use as a lock, so it cannot become a pool; choose another name"
             raise CannotError("no_control", message, reason="in_use_as_lock")
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        if change.for_s and not leader.clocks_agree(now_ns, wall_ns):
+            message = (
+                "the nodes' clocks do not agree, so a pause with an end time could end too early;"
+                " pause without --for, and run `ticketing status` to find the wrong clock"
+            )
+            raise CannotError("no_control", message, reason="clocks_apart")
         who = who.encode()[:WHO_BYTES_MAX].decode(errors="ignore")
-        after = edited(
-            before, change, Decision(who=who, reason=change.reason, since_ms=self._shell.wall_ns() // MS)
-        )
+        after = edited(before, change, Decision(who=who, reason=change.reason, since_ms=wall_ns // MS))
         # Once the name is a pool, the table no longer tells which limits its holders have stated.
         low_callers = tuple(
             LowCaller(caller.name, caller.token_name or None, caller.limit)
@@ -184,10 +191,16 @@ class ControlCommands:
     def tick(self) -> None:
         """End the pauses whose time is over. A leader whose clock disagrees with the others ends none."""
         self._store.tick()
-        leader, controls, now_ms = self._leadership.serving, self._current(), self._shell.wall_ns() // MS
-        if leader is None or now_ms < self._next_end_ms:
+        leader, controls = self._leadership.serving, self._current()
+        if leader is None or self._next_end_ms == NEVER_NS:
             return
-        if leader.lock_manager.gate_open and self._store.may_write(leader):
+        now_ns, wall_ns = read_together(self._shell.elapsed_ns, self._shell.wall_ns)
+        now_ms = wall_ns // MS
+        if (
+            now_ms >= self._next_end_ms
+            and leader.clocks_agree(now_ns, wall_ns)
+            and self._store.may_write(leader)
+        ):
             ended = [pause for pause in self._pauses if 0 < pause.until_ms <= now_ms]
             self._store.write(after := without_ended(controls, now_ms))
             for pause in ended:
