@@ -53,11 +53,12 @@ async def test_holder_finds_waiters_by_name_token_name_or_note(cluster):
     for options, queued, held in [
         ("--holder runner-4", [("staging", 2)], 0),
         ("--holder 48214", [("staging", 2)], 0),
-        ("--holder search", [("staging", 2), ("deploy/production", 1)], 0),
+        ("--holder search", [("staging", 2), ("deploy/production", 1)], 1),
         ("--holder search deploy/", [("deploy/production", 1)], 0),
         ("--holder deploy.sh", [("staging", 1), ("staging", 2), ("deploy/production", 1)], 4),
         ("--holder 4821", [], 0),
         ("--holder runner-5", [], 1),
+        ("--holder 48215", [], 1),
     ]:
         found = await cluster.cli(f"locks list {options} -o json")
         assert [(one["lock"]["key"], one["position"]) for one in found["queued"]] == queued, options

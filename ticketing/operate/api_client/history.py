@@ -41,7 +41,7 @@ async def read_histories(client: AdminClient, query: Mapping[str, Any]) -> list[
     """Send a search to every node. Only one that has just proved to be alive gets the time for a long search."""
 
     async def search(address: str) -> dict[str, Any]:
-        await check_node(client, address)
+        await check_node(client, address, by_token_name=bool(query.get("token_name")))
         return await search_node(client, address, query, SCAN_S)
 
     async def read(name: str, address: str) -> Reply:

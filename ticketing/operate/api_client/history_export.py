@@ -152,7 +152,7 @@ async def pages_of[P: Page](
         target = with_query(path, {**query, "after": after})
         return parse(model, await client.call(address, "GET", target, timeout_s=SCAN_S))
 
-    await check_node(client, address)
+    await check_node(client, address, by_token_name=bool(query.get("token_name")))
     page = await fetch(None)
     # A slow reader would otherwise follow a running sale for ever.
     newest_at_start = to_int(page.newest_token) or 0

@@ -67,8 +67,8 @@ class LeaderClient:
         leader = status.leader.admin if status.leader_serves and not status.serving else None
         if leader and self._access.trusts(leader) and all(leader != known for _, known in self._access.nodes):
             with contextlib.suppress(AdminError):
-                if fetch_status(self._access, leader).serving:
-                    self._last_address = leader
+                if (own := fetch_status(self._access, leader)).serving:
+                    self._last_address, self.located_status = leader, own
                     return True
         return status.serving
 

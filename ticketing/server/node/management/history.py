@@ -52,10 +52,24 @@ class Search(NamedTuple):
     limit: int = 100
     note: str = ""
     token: int = 0
+    token_name: str = ""
+
+    @property
+    def by_label(self) -> bool:
+        """Whether a filter needs the client's name, the note or the token name."""
+        return bool(self.holder or self.note or self.token_name)
+
+    def has_label(self, name: str, note: str, token_name: str) -> bool:
+        """Return whether the parts of a label pass their filters."""
+        return (
+            self.token_name in ("", token_name)
+            and models.is_named(name, self.holder)
+            and models.mentions(note, self.note)
+        )
 
     def running_among(self, records: Iterable[LockRecord]) -> Iterator[tuple[LockRecord, bytes]]:
         """Yield each selected key of these running grants. With `key`, they must all be grants of that key."""
-        holder, note = self.holder, self.note
+        holder, note, token_name = self.holder, self.note, self.token_name
         return (
             (held, key)
             for held in records
@@ -63,6 +77,7 @@ class Search(NamedTuple):
             and self.token in (0, held.token)
             and (not holder or (holder in held.label and models.is_named(held.name, holder)))
             and (not note or (note in held.label and models.mentions(held.note, note)))
+            and (not token_name or (token_name in held.label and token_name == held.token_name))
             for key in ((self.key,) if self.key else held.keys)
             if key.startswith(self.prefix)
         )
@@ -141,7 +156,7 @@ class HistoryQueries:
         found: deque[tuple[LockRecord, bytes]] = deque(maxlen=limit)
         if key:
             found += islice(search.running_among(reversed(_holders_of(table.held, key))), limit)
-        elif search.prefix or search.holder or search.note or search.token or search.until_ms < now_ms:
+        elif search.prefix or search.by_label or search.token or search.until_ms < now_ms:
             with closing(grant_slices(self._local)) as slices:
                 for records in slices:
                     found += search.running_among(records)
