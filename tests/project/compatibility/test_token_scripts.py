@@ -52,7 +52,7 @@ async def hosts(make_cluster, tmp_path):
 
 
 async def test_a_script_gives_tokens_new_secrets_on_one_host_after_another(hosts, tmp_path):
-    """`token add` refuses another secret for a name, and advises to remove the token first."""
+    """`token add` refuses another secret for a name, so the script removes the token first."""
     original, clones = hosts
     secret = tmp_path / "secret"
     secret.touch(0o600)
@@ -81,5 +81,5 @@ async def test_a_script_adds_a_token_on_each_host_and_a_later_one_removes_others
 
 
 async def test_a_script_without_files_only_stops_at_its_first_command_and_names_the_option(hosts):
-    done = ticketing(hosts[1][0], "token", "remove", NAMES[0], "--yes")
+    done = ticketing(hosts[1][0], "token", "update", "--name", NAMES[0], "--max-held", "1")
     assert (done.status, "--files-only" in done.error) == (9, True), done

@@ -62,6 +62,23 @@ def test_restored_directory_does_not_bring_a_revoked_token_back(operator):
     wait_for(lambda: operator.try_shell(f"{ADMIN} doctor").returncode == 0, "the pod reloads", step_s=5)
 
 
+def test_tidy_recovers_from_a_backup_with_only_revoked_tokens(operator):
+    old = {"data": operator.get("secret ticketing-cluster")["data"]}
+    for kind in ("client", "admin"):
+        operator.shell(f"{ADMIN} token rotate --kind {kind} --yes")
+    operator.machine.write({f"{operator.home}/backup.json": json.dumps(old)})
+    operator.shell("kubectl patch secret ticketing-cluster --patch-file ~/backup.json")
+    operator.wait_for_log("the Secret ticketing-cluster is out of date")
+    operator.shell("kubectl delete secret ticketing-nodes")
+
+    def all_nodes_refuse():
+        return operator.try_shell(f"{ADMIN} locks list").stderr.count("files is revoked") == 3
+
+    wait_for(all_nodes_refuse, "the nodes load the old files", step_s=5)
+    operator.shell(f"{ADMIN} token tidy")
+    operator.healthy()
+
+
 def test_node_with_a_lost_volume_rejoins(operator):
     before = operator.node_ids()
     with operator.client():
