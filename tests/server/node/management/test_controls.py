@@ -139,14 +139,17 @@ def test_a_timed_pause_ends_with_an_event():
     assert actions == ["pause_began", "pause_ended"]
 
 
-def test_a_leader_with_a_wrong_clock_refuses_only_a_timed_pause():
+def test_a_leader_with_a_wrong_clock_refuses_a_timed_pause():
     cluster = formed()
     leader = cluster.leader
     leader.wall_offset_ns -= 3_600 * SECOND
     cluster.world.until(lambda: leader.up.status().clock.gate == "closed")
     with pytest.raises(CannotError, match="pause without --for"):
         leader.up.controls.change(PAUSE._replace(for_s=1_800), "ops", print)
-    assert confirmed(cluster, PAUSE).changed
+    outcomes = []
+    leader.up.controls.change(PAUSE, "ops", outcomes.append)
+    cluster.world.until(lambda: outcomes)
+    assert is_paused(cluster)
 
 
 def test_a_step_of_the_leaders_clock_ends_no_timed_pause():
