@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.cluster import PROJECT, checkout
 from tests.support.releases import LAST_RELEASE
+from ticketing.operate.config.edit import set_values
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
@@ -53,6 +54,9 @@ print(*(type(each).__name__ for each in (*errors, *events)))
 @pytest.mark.parametrize("older", ["sender", "worker"])
 async def test_this_release_and_the_last_read_each_others_pickles(make_cluster, older):
     cluster = make_cluster(1)
+    set_values(
+        cluster.folder / "client.toml", {"cluster_id": None}
+    )  # The last release does not know this key.
     cluster.start()
     await cluster.wait_healthy(60)
 
