@@ -1,8 +1,9 @@
-"""The metrics of a real standalone node's pools and pauses."""
+"""What a real standalone node tells its monitors: the metrics of pools and pauses, and who may change those."""
 
 from tests.server.admin.test_routes import values
-from tests.support.raw_http import request, request_raw
+from tests.support.raw_http import TOKEN, request, request_raw
 from tests.support.standalone import standalone
+from ticketing.protocol.rights import Rights
 from ticketing.server.admin import metrics
 from ticketing.server.node.management.controls import PAUSES_IN_STATUS
 
@@ -45,3 +46,15 @@ def test_metrics_count_all_controls_and_name_a_bounded_number(on_loop, tmp_path,
     assert len(series("pause_age_seconds")) == PAUSES_IN_STATUS
     assert 0 <= series("pause_age_seconds")['d"/', "prefix"] < 600
     assert {("busy_paused",), ("busy_pool",)} <= series("lock_events_total").keys()
+
+
+def test_the_status_tells_a_caller_whether_its_token_is_read_only(on_loop, tmp_path):
+    async def scenario():
+        async with standalone(tmp_path, read_only_tokens=(("viewer's token", Rights("viewer")),)) as server:
+            responses = [
+                await request(server.admin, "GET", "/v1/status", token=each)
+                for each in (TOKEN, "viewer's token")
+            ]
+            return [body["process"]["read_only_caller"] for _, body in responses]
+
+    assert on_loop(scenario()) == [False, True]
