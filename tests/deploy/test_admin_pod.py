@@ -4,6 +4,7 @@ import base64
 import datetime
 import json
 import re
+import threading
 import tomllib
 import uuid
 from types import SimpleNamespace
@@ -31,10 +32,12 @@ from ticketing.operate.credentials import named
 from ticketing.operate.credentials.client_id import set_client_id
 from ticketing.operate.credentials.delivery import delivery_for
 from ticketing.operate.credentials.reload import local_fingerprints
+from ticketing.operate.credentials.tidy import tidy
 from ticketing.operate.deploy.kubernetes import CHART_VALUES, api, secrets, store
 from ticketing.operate.deploy.kubernetes.release import STATE, Release, Settings
 from ticketing.operate.kubernetes import admin_plan, admin_pod, chart_directory
 from ticketing.protocol.reports.diagnosis import ClusterState, Diagnosis
+from ticketing.protocol.reports.revocations import ALL_REVOKED, fingerprint
 from ticketing.server.node.settings import NodeList
 
 pytestmark = pytest.mark.slow
@@ -642,3 +645,34 @@ def test_a_pod_beside_nodes_that_are_too_old_changes_nothing(namespace):
     assert (namespace.pod.run_once(), namespace.writes) == (False, [])
     namespace.status = SERVING
     assert namespace.pod.run_once()
+
+
+def test_tidy_publishes_new_tokens_when_the_secrets_have_only_revoked_ones(namespace, tmp_path, monkeypatch):
+    cluster = namespace.start_pod()
+    revoked = set(map(fingerprint, cluster.nodes()[0].settings.node.secrets))
+
+    def mounted(name):
+        for file, content in namespace.secret("nodes").items():
+            (tmp_path / file).write_bytes(content)
+        return load_node(tmp_path / f"{name}.toml")
+
+    def call(access, _address, _method, _path, _body):
+        with one_at_a_time:
+            node = mounted(access.nodes[0][0])
+        working = [each for each in node.settings.admin_tokens if fingerprint(each) not in revoked]
+        if access.token not in working:
+            is_locked = not working and access.token in node.settings.admin_tokens
+            raise AdminError("unauthorized", "refused", reason=ALL_REVOKED * is_locked)
+        loaded = {"loaded": local_fingerprints(node)}
+        tokens = {"revision": node.settings.node.token_revision, "revoked": len(revoked)}
+        return {"fingerprints": list(revoked), **loaded, "process": loaded, "tokens": tokens}
+
+    one_at_a_time = threading.Lock()
+    monkeypatch.setattr("ticketing.operate.credentials.reload.call", call)
+    assert tidy(cluster).code == 0
+    settings = mounted("node-3").settings.node
+    assert set(settings.listed_revoked) == revoked
+    assert revoked.isdisjoint(map(fingerprint, settings.secrets))
+    assert (
+        tomllib.loads(namespace.secret("client")["client.toml"].decode())["token"] in settings.client_tokens
+    )
