@@ -56,8 +56,8 @@ MUTANTS = (
     Mutant(
         "vote-passes-the-controls",
         STORE,
-        "self._peers.dismiss(lambda facts: facts.incarnation == incarnation, self._shell.elapsed_ns())",
-        "pass",
+        "self._peers.send_or_close(",
+        "self._peers.send(",
         "a full link drops the controls and stays open",
         "a leader has every confirmed change",
         strict=True,
