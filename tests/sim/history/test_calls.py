@@ -1,11 +1,11 @@
 """The rules for `lock()` calls accept valid histories and reject invalid ones."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
 from tests.sim.history.calls import Call, check_calls
+from tests.sim.history.observations import Observations
 from tests.sim.world import Violation
 from ticketing.protocol.fields import SHARED
 
@@ -17,8 +17,9 @@ LATER = {"from_ns": 20, "until_ns": 30}
 
 
 def check(first, changes):
-    second = replace(first, **{"token": 2} | changes)
-    check_calls(SimpleNamespace(calls=[first, second], apart=False, revoked={}))
+    history = Observations()
+    history.calls = [first, replace(first, **{"token": 2} | changes)]
+    check_calls(history)
 
 
 @pytest.mark.parametrize(
