@@ -28,7 +28,7 @@ def is_fingerprint(value: object) -> bool:
 
 def proof(key: bytes, revoked: str) -> str:
     """Return the proof that whoever revokes a fingerprint has `key`: a peer secret, or the secret itself."""
-    return hmac.new(key, f"ticketing revoke {revoked}".encode(), "sha256").hexdigest()
+    return hmac.new(key, f"revoke {revoked}".encode(), "sha256").hexdigest()
 
 
 class Revoked(Model, frozen=True):
