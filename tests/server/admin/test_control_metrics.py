@@ -1,6 +1,7 @@
 """What a real standalone node tells its monitors: the metrics of pools and pauses, and who may change those."""
 
-from tests.server.admin.test_routes import values
+from prometheus_client.parser import text_string_to_metric_families
+
 from tests.support.raw_http import TOKEN, request, request_raw
 from tests.support.standalone import standalone
 from ticketing.protocol.rights import Rights
@@ -24,16 +25,15 @@ def test_metrics_count_all_controls_and_name_a_bounded_number(on_loop, tmp_path,
                     server.admin, "POST", "/v1/controls", change | {"reason": "r"}
                 )
                 assert status == 200, response
-            return values((await request_raw(server.admin, "GET", "/metrics"))[2])
+            return (await request_raw(server.admin, "GET", "/metrics"))[2].decode()
 
-    found = on_loop(scenario())
+    found = [
+        sample for family in text_string_to_metric_families(on_loop(scenario())) for sample in family.samples
+    ]
 
     def series(name):
-        return {
-            tuple(value for _, value in labels): n
-            for (each, labels), n in found.items()
-            if each == f"ticketing_{name}"
-        }
+        samples = (sample for sample in found if sample.name == f"ticketing_{name}")
+        return {tuple(value for _, value in sorted(each.labels.items())): each.value for each in samples}
 
     assert [series(name)[()] for name in ("pools", "disabled_slots", "pauses")] == [
         3,
