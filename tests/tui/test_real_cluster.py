@@ -121,3 +121,18 @@ def test_once_and_json_need_no_terminal(cluster: DevCluster) -> None:
     live = run()
     assert live.returncode == 2
     assert b"needs a terminal" in live.stderr
+
+
+async def test_a_key_is_paused_and_resumed_and_its_last_hour_has_the_pause(cluster: DevCluster) -> None:
+    async with broker_of(cluster, "deployer") as broker, run_dashboard(cluster, admin=True) as top:
+        async with broker.lock("paused/key"):
+            await top.press("slash", *"paused/key", "enter")
+            await top.until_shown("deployer")
+            await top.press("P", *"why", "enter")
+            await top.until_shown("paused/key paused")
+        assert (await broker.inspect("paused/key")).pause.reason == "why"
+        await top.press("tab", "tab", "enter")
+        await top.until(lambda: any("Last hour" in line and ", paused " in line for line in top.lines()))
+        await top.press("U", "y")
+        await top.until(lambda: "resumed paused/key" in top.notifications())
+        assert (await broker.inspect("paused/key")).pause is None
