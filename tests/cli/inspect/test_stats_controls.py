@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.inspect.test_stats import PERIOD, T0, rows, use
+from tests.cli.inspect.usage import PERIOD, T0, rows, use
 from tests.support.fake_admin import error
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.server.locks.manager.steps import replies, take
-from tests.server.locks.manager.test_controls import pause, set_pool
 from ticketing.protocol.rights import Rights
+from ticketing.server.locks.controls import Controls, Pause, Pool
 from ticketing.server.locks.manager.give_ups import ROWS_PER_S
 
 
@@ -28,13 +28,13 @@ def test_each_refusal_counts_in_bounded_rows(harness, client, quota):
 def test_a_refusal_during_a_pause_is_no_lack_of_permits(harness, client, wait):
     client.rights = Rights("team", max_held=1)
     take(harness, client, 1, limit=2)
-    pause(harness, "k")
+    harness.lock_manager.set_controls(Controls(keys={"k": Pause()}))
     harness.want(client, 2, limit=2, wait=wait)
     assert (replies(harness, client), rows(harness)) == (["B2"], [])
 
 
 def test_a_caller_without_a_limit_never_records_the_placeholder(harness, client):
-    set_pool(harness, 1)
+    harness.lock_manager.set_controls(Controls(pools={"k": Pool(limit=1)}))
     take(harness, client, 1, pool=True)
     harness.want(client, 2, pool=True, wait=1)
     harness.wait(2)
