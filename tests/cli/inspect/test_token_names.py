@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cli.inspect.test_waiters import job
+from tests.cli.inspect.jobs import job
 from tests.cli.inspect.virtual_admin import VirtualAdmin
 from ticketing.common.units import SECOND
 from ticketing.protocol import frames

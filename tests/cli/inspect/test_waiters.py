@@ -1,34 +1,19 @@
 """The commands and the dashboard find a waiter without its key, against real node logic."""
 
 import asyncio
-import itertools
 from types import SimpleNamespace
 
 import pytest
 
+from tests.cli.inspect.jobs import job
 from tests.cli.inspect.virtual_admin import VirtualAdmin
-from tests.server.node.fake_shell import OWNER
 from tests.server.node.management.scans import finish
 from tests.support.terminal import on_terminal
 from tests.tui.harness import run_dashboard
-from ticketing.common.units import MS, SECOND
-from ticketing.protocol import frames
+from ticketing.common.units import SECOND
 from ticketing.protocol.rights import Rights
 from ticketing.server.node.management import waiter_search
 from ticketing.server.node.management.waiter_search import WaiterSelection
-
-OWNERS = itertools.count(OWNER)
-NOW_US = 10**10
-
-
-def job(cluster, team, number, *keys, limit=0, waited_s=0):
-    client = cluster.client(f"deploy.sh runner-{number} 7")
-    client.session.rights = Rights(team)
-    options = frames.Options(False, (), f"gitlab api pipeline 4821{number}", 0)
-    first_us = NOW_US - waited_s * 10**6
-    client.send(frames.encode_w(255, 250, next(OWNERS), list(keys), limit, first_us, NOW_US, options))
-    cluster.world.run(100 * MS)
-    return client
 
 
 @pytest.fixture

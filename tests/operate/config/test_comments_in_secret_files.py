@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.operate.config.test_load import GOOD, load, problems
+from tests.operate.config.node_toml import GOOD, load, problems
 from ticketing.common.inputs.client_file import ConnectionFlags, find_access, read_admin_file
 from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.config.credentials.secret_files import KINDS, secrets_of, set_secrets, use_token
