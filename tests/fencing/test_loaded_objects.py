@@ -481,3 +481,55 @@ async def test_advance_marks_rereads_an_asyncio_session(db):
         await advance_marks_async(session, FakeTicket(), reread=True)
         assert seat.buyer_id == 1
         await session.commit()
+
+
+def test_a_tickets_next_transaction_keeps_the_objects_of_its_previous_one(db):
+    for _ in range(3):
+        with db.begin():
+            advance_mark(db, "price", 5)
+            with db.begin_nested():
+                price = db.get(Price, 1)
+            price.cents += 1
+    assert price.cents == 13
+    for key, token in ("price", 6), ("seat", 5):
+        with pytest.raises(ValueError, match="values of Price from before the lock"):
+            advance_mark(db, key, token)
+    seat = db.get(Seat, 1)
+    db.commit()
+    with pytest.raises(ValueError, match="values of Seat from before the lock"):
+        advance_mark(db, "price", 5)
+    db.expunge(seat)
+    with db.bind.begin() as later:
+        advance_mark(later, "price", 6)
+    with pytest.raises(StaleTokenError):
+        advance_mark(db, "price", 5)
+
+
+@only("sqlite")
+async def test_an_asyncio_session_writes_twice_with_one_ticket(db):
+    engine = new_engine(db.bind.url, "sqlite+aiosqlite", create=create_async_engine)
+    ticket = FakeTicket()
+    async with AsyncSession(engine, expire_on_commit=False) as session:
+        for _ in range(2):
+            async with session.begin():
+                await advance_marks_async(session, ticket)
+                price = await session.get(Price, 1)
+                price.cents += 1
+    assert price.cents == 12
+
+
+@only("sqlite")
+@pytest.mark.parametrize("first", ["reader", "kept", "rollback", "close", "savepoint"])
+def test_objects_are_refused_if_another_holder_can_have_written_since_the_previous_fence(db, first):
+    if first == "savepoint":
+        savepoint = db.begin_nested()
+    fence = check_mark if first == "reader" else advance_mark
+    fence(db, "price", 5, reread=False if first == "kept" else None)
+    if first == "savepoint":
+        savepoint.rollback()
+    elif first in ("rollback", "close"):
+        getattr(db, first)()
+    price = db.get(Price, 1)
+    db.commit()
+    with pytest.raises(ValueError, match=f"values of {type(price).__name__} from before the lock"):
+        advance_mark(db, "price", 5)

@@ -50,6 +50,7 @@ def advance_mark(
             A test's transaction, such as that of Django's `TestCase`, gets no limit.
         reread: Required for a SQLAlchemy session that holds loaded values, as for `fenced_transaction`. True loads
             them again after the mark, which MySQL and MariaDB refuse at `REPEATABLE READ`. False keeps them.
+            The objects of the same ticket's previous transaction need no choice.
 
     Raises:
         StaleTokenError: A later holder has written. Roll back.

@@ -5,10 +5,11 @@ A `state` is SQLAlchemy's `InstanceState` of an object, and `state.dict` holds i
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from copy import deepcopy
 from itertools import batched
 from typing import Any
+from weakref import WeakSet
 
 lazy from sqlalchemy import event, inspect, select, tuple_
 lazy from sqlalchemy.exc import InvalidRequestError
@@ -16,18 +17,23 @@ lazy from sqlalchemy.orm import UserDefinedOption
 lazy from sqlalchemy.orm.attributes import set_committed_value
 lazy from sqlalchemy.orm.exc import StaleDataError
 
-from ticketing.fencing.marks import POSTGRESQL
+from ticketing.fencing.marks import POSTGRESQL, Marks
 
 _BATCH = 500
 """Objects per query, which keeps its parameters below every database's limit."""
 _SEARCH_PATH = "SHOW search_path"
 _WATCHED = "ticketing.rereads"
 """The entry of `session.info` that lists the rereads of the caller's open transaction."""
+_OWN_OBJECTS = "ticketing.own_objects"
+"""The entry of `session.info` that has its `OwnObjects`."""
 
 
-def refuse_old_values(session: Any, *, reread: bool) -> None:
-    """Raise `ValueError` if the session holds a loaded value, or with `reread` one that cannot be loaded again."""
-    loaded = _loaded(session)
+def refuse_old_values(session: Any, *, reread: bool, current: Container[Any] = ()) -> None:
+    """Raise `ValueError` if the session holds a loaded value, or with `reread` one that cannot be loaded again.
+
+    The states in `current` do not count.
+    """
+    loaded = {state: names for state, names in _loaded(session).items() if state not in current}
     if loaded and not reread:
         models = sorted({state.class_.__name__ for state in loaded})
         raise ValueError(
@@ -52,6 +58,53 @@ def _would_lose_filter(state: Any, collection: Any) -> bool:
     members = map(inspect, state.attrs[collection.key].history.unchanged)
     paths = [each.load_path.path[-2:] for each in members if each.runid == state.runid]
     return collection.lazy not in ("joined", False) and any(collection in path for path in paths)
+
+
+class OwnObjects:
+    """The objects that a ticket's previous transaction has left in a session, which its next one need not refuse.
+
+    Invariant: no other holder has written since they were loaded. They were loaded after a writer's fence whose
+    transaction has committed. That mark rejects every earlier holder, and a later holder's write fails the next fence.
+    """
+
+    def __init__(self) -> None:
+        self._open: set[object] = set()
+        """The fences of the open transaction."""
+        self._committed: set[object] = set()
+        self._states: WeakSet[Any] = WeakSet()
+
+    @classmethod
+    def of(cls, session: Any) -> OwnObjects:
+        """Return the session's record, which stays with it."""
+        own: OwnObjects | None = session.info.get(_OWN_OBJECTS)
+        if own is None:
+            own = session.info[_OWN_OBJECTS] = cls()
+            event.listen(session, "after_commit", own._note_commit)
+            event.listen(session, "after_transaction_end", own._note_end)
+        return own
+
+    def current_for(self, marks: Marks) -> Container[Any]:
+        """Return the states that are current if a fence with these marks passes."""
+        return self._states if _fence_of(marks) in self._committed else ()
+
+    def note_fence(self, session: Any, marks: Marks) -> None:
+        """Record a fence that has found no old value in the session."""
+        # A reader raises no mark, and the rollback of a savepoint would lower it again.
+        if not (marks.shared or session.in_nested_transaction()):
+            self._open.add(_fence_of(marks))
+
+    def _note_commit(self, session: Any) -> None:
+        if self._open and not session.in_nested_transaction():
+            self._committed = self._open.copy()
+            self._states = WeakSet(map(inspect, session.identity_map.values()))
+
+    def _note_end(self, _session: Any, transaction: Any) -> None:
+        if transaction.parent is None:
+            self._open.clear()
+
+
+def _fence_of(marks: Marks) -> object:
+    return marks.table, tuple(marks.keys), marks.token
 
 
 class Reread:
