@@ -55,7 +55,10 @@ def test_a_pool_takes_over_a_semaphore_and_names_its_low_callers(run, broker):
         code, _, error = run("pool set gpu --limit 4")
         assert (code, "shop" in error, "states the limit 2" in error) == (0, True, True)
         assert "slot 1 is still held" in run("pool disable gpu 1 --reason fan")[2]
-        assert run("pool list")[1].splitlines()[1].split() == ["gpu", "4", "2", "0", "1"]
+        _, out, error = run("pool list")
+        assert [row.split() for row in out.splitlines()[1:]] == [["gpu", "4", "2", "0", "1"]]
+        assert "still held: fan" in error
+    assert "still held" not in run("pool list")[2]
     assert "still held" not in run("pool disable gpu 1 --reason fan")[2]
     assert run("pool remove gpu")[0] == 0
 
@@ -71,6 +74,25 @@ def test_wait_returns_only_when_the_holders_are_gone(run, broker):
         assert (code, json.loads(out)["drained"], broker.inspect_sync("db/main").holders) == (0, True, ())
     assert run("locks resume db/main")[0] == 9
     assert run("locks resume --prefix db/")[0] == 0
+
+
+@pytest.mark.parametrize("name", ["web/", "web/*", "--prefix web/*"])
+def test_a_pause_warns_if_its_name_only_looks_like_a_prefix(run, name):
+    code, _, error = run(f"locks pause {name} --reason incident --wait")
+    assert (code, "are not paused" in error, "use --prefix web/ instead" in error) == (0, True, True)
+    assert changed(run, f"locks resume {name}")
+    for meant in ("--prefix web/", "web/main"):
+        assert run(f"locks pause {meant} --reason incident")[2] == ""
+        assert changed(run, f"locks resume {meant}")
+
+
+def test_a_lock_that_names_a_pool_is_sent_to_the_pool_option(run):
+    assert changed(run, "pool set cards --limit 2")
+    for keys in ("cards", "cards --shared", "a cards"):
+        code, _, error = run(f"run {keys} -- true")
+        assert (code, "cards is a pool" in error, "--pool" in error) == (4, True, True), error
+    assert run("run cards --pool -- true")[0] == 0
+    assert changed(run, "pool remove cards")
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from ticketing.common.advice import Prose, cmd
 from ticketing.operate.api_client.controls import fetch_controls
 from ticketing.operate.api_client.keys import display_key
 from ticketing.operate.console.cells import text
-from ticketing.operate.console.controls import describe_use
+from ticketing.operate.console.controls import describe_disabled, describe_use
 from ticketing.operate.console.errors import usage_error, whole_number
 from ticketing.operate.console.page.blocks import Column, Page, Table, done
 from ticketing.operate.console.result import Note, Result, table, warning
@@ -80,7 +80,8 @@ def list_pools(
 
     def fetch() -> Result:
         pools = fetch_controls(context.access.current()).pools
-        lines = table(*_pool_table(pools).plain()) if pools else [Note("there is no pool")]
+        rows = table(*_pool_table(pools).plain()) if pools else [Note("there is no pool")]
+        lines = [*rows, *map(Note, _disabled_slots(pools))]
         return Result({"pools": msgspec.to_builtins(pools)}, lines, page=_page(pools), wide=wide)
 
     return repeat(context, fetch, interval_s) if watch else fetch()
@@ -170,8 +171,9 @@ def _page(pools: Sequence[PoolInfo]) -> Page:
         return
     yield _pool_table(pools)
     yield ""
-    for one in pools:
-        for each in one.disabled:
-            held = ", and is still held" if each.held else ""
-            slot = f"Slot {each.slot} of {display_key(one.name)}"
-            yield Cell(f"{slot} was disabled by {text(each.who)}{held}: {text(each.reason)}")
+    for line in _disabled_slots(pools):
+        yield Cell(line[0].upper() + line[1:])  # It ends with the operator's reason, so it gets no full stop.
+
+
+def _disabled_slots(pools: Sequence[PoolInfo]) -> list[str]:
+    return [describe_disabled(each, one.name) for one in pools for each in one.disabled]

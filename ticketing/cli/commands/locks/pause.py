@@ -6,6 +6,7 @@ import typer
 
 from ticketing.cli.arguments import seconds
 from ticketing.cli.commands.controls import apply, parse_reason
+from ticketing.cli.commands.locks.history import PREFIX_ENDS
 from ticketing.cli.commands.locks.options import Key, KeyOption, Prefix, parse_key_or_prefix
 from ticketing.cli.options import AdminContext, example, new_app
 from ticketing.common.advice import cmd
@@ -18,7 +19,7 @@ from ticketing.operate.console.cells import text, utc
 from ticketing.operate.console.controls import resume_command, subject
 from ticketing.operate.console.errors import CommandFailed, ExitCode, usage_error
 from ticketing.operate.console.page.blocks import Block, done
-from ticketing.operate.console.result import Result
+from ticketing.operate.console.result import Note, Result, warning
 from ticketing.operate.console.text import Cell
 from ticketing.operate.console.words import counted, sentence
 from ticketing.operate.polling import attempts
@@ -82,9 +83,23 @@ def pause(
         "To end the pause, run:",
         resume_command(own),
     ]
-    return Result(
-        fields, verdict + (", and has no holder" if wait and not failure else ""), failure=failure, page=page
-    )
+    verdict += ", and has no holder" if wait and not failure else ""
+    return Result(fields, verdict, notes=_too_narrow(own), failure=failure, page=page)
+
+
+def _too_narrow(own: PauseInfo) -> list[Note]:
+    """Warn of a name that is probably meant as a prefix or a pattern, because its pause holds none of those keys."""
+    if not own.key.endswith("*" if own.prefix else PREFIX_ENDS):
+        return []
+    problem = "* is no wildcard in --prefix" if own.prefix else "KEY is one whole key"
+    if not (stem := display_key(own.key.rstrip("*"))):
+        return [warning(f"{problem}, so other keys are not paused")]
+    return [
+        warning(
+            f"{problem}, so the other keys that begin with {stem} are not paused; to pause them, use --prefix {stem}"
+            " instead, and end this pause with " + resume_command(own)
+        )
+    ]
 
 
 def _is_same(one: PauseInfo, other: PauseInfo) -> bool:
@@ -94,7 +109,7 @@ def _is_same(one: PauseInfo, other: PauseInfo) -> bool:
 def _drain(access: AdminAccess, own: PauseInfo, timeout_s: float) -> CommandFailed | None:
     """Wait until the paused keys have no holder, or return why they still may have one."""
     steps.begin("Waiting for the holders to finish")
-    remaining = "its holders are unknown, because no leader serves"
+    remaining = "the holders unknown, because no serving leader has listed them all"
     for _ in attempts(timeout_s, POLL_S):
         listing = fetch_locks(access, "key", own.key, "", PAGE_MAX)
         # The pause is read second, so that an empty listing was made while it still held.
