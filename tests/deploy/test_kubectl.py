@@ -128,7 +128,7 @@ def test_publishing_refuses_the_secret_of_another_cluster(calls, tmp_path):
         ("kubectl", 0, "unreachable", (), 9, "the reason"),
         ("kubectl", 1, "unreachable", (), 9, "when the nodes answer"),
         ("kubectl", 0, "unauthorized", (), 9, survey.OUTDATED),
-        ("kubectl", 0, "unauthorized", ("--files-only",), 0, "brings revoked ones back"),
+        ("kubectl", 0, "unauthorized", ("--files-only",), 0, "can bring revoked ones back"),
         ("kubectl", 2, "unreachable", (), 0, ""),
         ("", 2, "unreachable", (), 0, ""),  # In a pod, the names resolve.
     ],
@@ -137,6 +137,8 @@ def test_manifests_are_written_again_only_after_a_check_or_with_files_only(
     tmp_path, monkeypatch, capsys, variable, answering, error, options, code, message
 ):
     def answer(node):
+        if not installed:
+            raise AdminError("unreachable", "no such name")
         if int(node.name[-1]) > answering:
             raise AdminError(error, "the reason")
         return parse(NodeStatus, node_status(int(node.name[-1]), process={"loaded": credentials_of(node)}))
@@ -149,12 +151,28 @@ def test_manifests_are_written_again_only_after_a_check_or_with_files_only(
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(survey, "node_status", answer)
-    directory = init(tmp_path, pod_hosts())
+    directory, installed = init(tmp_path, pod_hosts()), False
     assert "revoked" not in deploy("first")[1]
+    installed = True
     monkeypatch.setenv(port_forward.KUBECTL, variable)
     found, errors = deploy("second", *options)
     assert (found, message in errors, "revoked" in errors) == (code, True, bool(message)), errors
     assert any("second" in file.read_text() for file in tmp_path.rglob("ticketing.yaml")) == (code == 0)
+
+
+@pytest.mark.parametrize(("changes", "code"), [({}, 0), ({"client_tokens": ["0" * 12]}, 9)])
+def test_an_untouched_copy_is_checked_if_any_node_answers(tmp_path, monkeypatch, changes, code):
+    def answer(node):
+        if node.name != "node-1":
+            raise AdminError("unreachable", "the reason")
+        return parse(NodeStatus, node_status(1, process={"loaded": credentials_of(node) | changes}))
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(port_forward.KUBECTL, "")
+    monkeypatch.setattr(survey, "node_status", answer)
+    directory = init(tmp_path, pod_hosts())
+    assert main(["deploy", "kubernetes", "--image", "any", "--config", str(directory)]) == code
+    assert any(tmp_path.rglob("secrets.yaml")) == (code == 0)
 
 
 @pytest.mark.parametrize(
