@@ -255,7 +255,7 @@ def test_force_says_what_it_revives(hosts):
             assert words in hosts.output
         assert names(hosts.newest()) == {"billing", accepted}
     assert hosts.newest().revision > before
-    assert doctor(hosts) == ""
+    assert "the revoked token leaked is still in" in doctor(hosts)
 
 
 def test_restored_files_need_force(hosts):
