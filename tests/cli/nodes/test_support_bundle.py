@@ -31,7 +31,8 @@ async def test_bundle_has_every_part_and_no_secret(make_cluster, tmp_path):
 
     for options in ("", "--kind admin", "--name billing --prefix billing/", "--name support --read-only"):
         await command(f"token add {options}")
-    stored = tomllib.loads((root / "node-1/node.toml").read_text())["secrets"].values()
+    stored = tomllib.loads((root / "node-1/node.toml").read_text())["secrets"]
+    stored = [value for key, value in stored.items() if not key.startswith("revision")]
     tokens = [each for value in stored for each in (value if isinstance(value, list) else [value])]
     tokens += [exported_secret(root, name) for name in ("billing", "support")]
     assert len(set(tokens)) == 7
