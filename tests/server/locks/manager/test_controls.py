@@ -234,6 +234,15 @@ def test_a_paused_prefix_leaves_half_of_each_limit_to_other_keys(client, limits,
     assert release(harness, client, token) == ["G11"]
 
 
+def test_the_full_queue_of_a_paused_key_counts_as_no_overload(client):
+    harness = Harness(ManagerLimits(waiters_per_key=2))
+    pause(harness, "k")
+    for owner in range(1, 4):
+        harness.want(client, owner)
+    assert replies(harness, client) == ["B3"]
+    assert [harness.stats.counters[name] for name in ("busy_paused", "busy_key")] == [1, 0]
+
+
 def test_the_longest_limited_wait_skips_paused_keys(harness, client):
     pause(harness, "k")
     harness.want(client, 1)

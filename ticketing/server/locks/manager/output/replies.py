@@ -83,8 +83,9 @@ class Replies:
         self.send(waiter.session, frames.encode_timeout(waiter.owner, key), reason)
 
     def busy(self, waiter: Waiter, key: bytes, reason: str) -> None:
-        """Reply `B`."""
-        self._explain_pause(waiter, key)
+        """Reply `B`. The full queue of a paused key is an effect of the pause, and no overload."""
+        if self._explain_pause(waiter, key) and reason == "busy_key":
+            reason = "busy_paused"
         self._refuse(waiter, key, reason)
 
     def _refuse(self, waiter: Waiter, key: bytes, reason: str) -> None:
