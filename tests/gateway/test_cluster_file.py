@@ -133,7 +133,7 @@ async def test_mode_that_has_worked_never_becomes_weaker(start, write, events, t
         await soon(lambda: events)
         events.clear()
         file.record_success(file.routes()[-1])
-        assert file.reload_broker("") == ((f"127.0.0.1:{port}", "127.0.0.1:1"), "", ca.read_bytes())
+        assert file.reload_broker("") == ((f"127.0.0.1:{port}", "127.0.0.1:1"), "", ca.read_bytes(), "")
 
 
 @pytest.mark.process
@@ -250,7 +250,7 @@ async def test_unusable_file_changes_nothing_until_it_is_corrected(start, write,
         path.write_text(text)
     await start(file=file)
     await soon(lambda: events)
-    assert file.reload_broker("own") == (("127.0.0.1:1",), "own", "off")
+    assert file.reload_broker("own") == (("127.0.0.1:1",), "own", "off", "")
     write("127.0.0.1:1", "127.0.0.1:3")
     await soon(lambda: "configuration changed" in events)
     assert events == ["configuration unusable", "configuration changed"]

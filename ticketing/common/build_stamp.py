@@ -23,9 +23,9 @@ def refuse_other_sources() -> None:
     package = Path(__file__).parents[1]
     try:
         stamp = (package / FILE).read_text(encoding="utf-8")
-    except FileNotFoundError, NotADirectoryError:  # This is pure Python, perhaps in a zip file.
-        return
-    if not (package.parent / _VERSION_FILE).exists():  # Only bytecode was kept. An install would add sources.
+        (package.parent / _VERSION_FILE).stat()
+    except FileNotFoundError, NotADirectoryError:
+        # This is pure Python, perhaps in a zip file. Or only bytecode was kept, and an install would add sources.
         return
     try:
         current = stamp_of(package.parent, stamp.split()[::2])

@@ -25,6 +25,7 @@ def test_first_flag_serves_at_once(fake_admin: FakeAdmin, run_cli: RunCli) -> No
     forms(fake_admin, serves_in_s=0)
     code, out, _ = run_cli("form", "--first", "--yes", "-o", "json")
     expected = {"domain": NEW, "first_token": "1983295816089600", "serves_in_s": 0}
+    expected["controls"] = {"pools": 0, "disabled_slots": 0, "pauses": 0, "oldest_pauses": []}
     assert (code, json.loads(out)) == (0, expected)
     assert fake_admin.commands()[0].body["first"] is True
 

@@ -254,7 +254,7 @@ class Node:
         self.iteration.seen_ns = shell.elapsed_ns()
         now_ns = self.iteration.begin()
         resumed, self._resumed = self._resumed, None
-        if local.controls.exists:
+        if local.controls.is_written:
             self._cluster_version.raise_to(FINISHED, "the stored controls")
         self._take_revoked(local.settings)
         if resumed is not None:

@@ -176,6 +176,6 @@ class ControlsDocument(msgspec.Struct, frozen=True):
     controls: Controls = Controls()
 
     @property
-    def exists(self) -> bool:
+    def is_written(self) -> bool:
         """Whether a leader has written it."""
         return any(self.version)

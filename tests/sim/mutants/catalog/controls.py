@@ -47,7 +47,7 @@ MUTANTS = (
     Mutant(
         "confirmed-change-lost",
         STORE,
-        "        if self._local.controls.exists:\n            self._send(",
+        "        if self._local.controls.is_written:\n            self._send(",
         "        if False:\n            self._send(",
         "a new link does not begin with the controls, so a node that missed a change can lead without it",
         "a leader has every confirmed change",

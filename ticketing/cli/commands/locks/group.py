@@ -12,4 +12,4 @@ app = new_app(
 
 @app.callback(epilog=example("ticketing locks list stock/"))
 def locks() -> None:
-    """Inspect, pause, resume and revoke locks, and read their history."""
+    """Inspect, pause and revoke locks, and read their history."""

@@ -83,7 +83,7 @@ class ControlStore:
 
     def link_up(self, incarnation: int) -> None:
         """Send the document on a new link."""
-        if self._local.controls.exists:
+        if self._local.controls.is_written:
             self._send(incarnation, msgspec.msgpack.encode(Report(self._local.controls, self._vouched())))
 
     def _send(self, incarnation: int, payload: bytes) -> None:
@@ -178,7 +178,7 @@ class ControlStore:
         document, leader = self._local.controls, self._leadership.leader
         if (
             leader is not None
-            and document.exists
+            and document.is_written
             and document.version[:2] < self._term
             and self.may_write(leader)
         ):

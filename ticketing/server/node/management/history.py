@@ -232,7 +232,7 @@ class HistoryQueries:
         return ControlState(
             self._shell.wall_ns() // MS,
             self._controls_since_ms,
-            tuple(map(str, document.version)) if document.exists else (),
+            tuple(map(str, document.version)) if document.is_written else (),
             tuple(
                 PoolState(name, pool.limit, tuple(sorted(pool.disabled)), pool.changed_ms, stated)
                 for name, pool in pools.items()
