@@ -87,6 +87,7 @@ CASES = [
     ({"disk_fault a": "1x20"}, ["DiskFailed"]),
     ({"reload_fault a": "1x20"}, ["ReloadFailed"]),
     ({"tokens_outdated b": "1x20"}, ["TokensOutdated"]),
+    ({"only_revoked_tokens b": "1x20"}, ["OnlyRevokedTokens"]),
     ({"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),
     *((responses(rows), ["LeaderSlow"] if better else []) for rows, better in LAYOUTS.values()),
     (responses(sites("abb")) | {"loop_busy_ratio a": "0.9x20"}, ["LoopBusy"]),

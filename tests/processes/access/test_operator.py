@@ -89,8 +89,8 @@ async def test_read_only_user_sees_token_names_and_changes_nothing(node, root, t
     access = AdminAccess(admin.nodes, admin.token, admin.tls)
     async with run_dashboard(SimpleNamespace(access=lambda: access), admin=True) as top:
         await top.until_shown("[billing")  # A narrow column shortens the rest.
-        await top.press("X", "r", "enter")
-        await top.until(lambda: "support is read-only, so nothing was changed" in str(top.notifications()))
+        await top.press("X")
+        await top.until(lambda: "token is read-only" in str(top.notifications()))
         assert not top.shows("ACCESS DENIED")
     assert not waiter.done()
 

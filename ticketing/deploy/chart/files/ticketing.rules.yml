@@ -109,6 +109,13 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} has missed a change of tokens. Run `ticketing status`.
           runbook_url: "<<runbooks>>#ticketingtokensoutdated"
+      - alert: TicketingOnlyRevokedTokens
+        expr: ticketing_only_revoked_tokens{job="<<job>>"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} has only revoked client tokens. Run `ticketing token tidy`.
+          runbook_url: "<<runbooks>>#ticketingonlyrevokedtokens"
       - alert: TicketingLoopBusy
         expr: ticketing_loop_busy_ratio{job="<<job>>"} > 0.8
         for: 5m
