@@ -145,7 +145,7 @@ async def test_new_tls_mode_does_no_harm_before_the_nodes_have_it(
     api = await start(cluster, file=file)
     write(address, tls=str(certificates(tmp_path / "other")[0]))
     await soon(lambda: "configuration changed" in events)
-    assert file.reload_broker("") == ((address,), "", "off")
+    assert file.reload_broker("") == ((address,), "", "off", "")
     assert (await api.request("GET", "/readyz")).code == "ok"
     await api.ok("acquire", key=key)
 
