@@ -103,7 +103,11 @@ def disable(
     number, why = _slot(slot), parse_reason(reason, required=True)
     outcome, fields = apply(context, Change(Action.DISABLE, parse_key(name, None), why, slot=number))
     notes = []
-    if outcome.pool and any(each.held for each in outcome.pool.disabled if each.slot == number):
+    own = [each for each in outcome.pool.disabled if each.slot == number] if outcome.pool else []
+    if any(each.holder_unknown for each in own):
+        unknown = f"slot {number} may still be held, because the cluster does not serve yet; see "
+        notes.append(warning(unknown + cmd.STATUS))
+    elif any(each.held for each in own):
         notes.append(warning(f"slot {number} is still held; see its holder with " + cmd.LOCKS_SHOW(name)))
     state = "is now" if outcome.changed else "was already"
     return _result(f"slot {number} of the pool {display_key(name)} {state} disabled", outcome, fields, notes)

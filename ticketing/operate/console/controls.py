@@ -49,7 +49,7 @@ def describe_use(pool: PoolInfo) -> str:
 
 def describe_disabled(slot: DisabledSlot, pool: str = "") -> str:
     """Say who has disabled a slot and why, and whether an earlier grant still has it."""
-    held = ", and is still held" if slot.held else ""
+    held = ", and may still be held" if slot.holder_unknown else ", and is still held" * slot.held
     of_pool = pool and f" of {display_key(pool)}"
     return f"slot {slot.slot}{of_pool} was disabled by {text(slot.who)}{held}: {text(slot.reason)}"
 

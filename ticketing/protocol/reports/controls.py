@@ -43,7 +43,9 @@ class DisabledSlot(Model, frozen=True):
     reason: str = ""
     since_ms: Count = 0
     held: bool = False
-    """A grant from before it was disabled still has it."""
+    """A grant from before it was disabled still has it, or may have it."""
+    holder_unknown: bool = False
+    """The leader does not serve yet. After a crash, it waits for leases that its table no longer shows."""
 
 
 class PoolInfo(Model, frozen=True):

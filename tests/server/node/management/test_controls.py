@@ -111,6 +111,29 @@ def test_a_majority_with_one_stale_node_recovers_the_controls_and_the_version(su
     assert cluster.leader.up.status().cluster_version == 3
 
 
+def test_a_disabled_slot_counts_as_held_until_the_leases_from_before_a_crash_have_ended():
+    cluster = VirtualCluster()
+    for machine in cluster.machines:
+        configure(machine, majority=True)
+    cluster.start()
+    cluster.settle()
+    confirmed(cluster, Change(Action.SET, "gpu", limit=2))
+    confirmed(cluster, Change(Action.DISABLE, "gpu", "fan", slot=0))
+    cluster.request(cluster.connect(cluster.leader), frames.encode_q(0, 20, OWNER + 1, b"k"), b"G")
+    for machine in cluster.machines:
+        machine.kill()
+    cluster.start()
+
+    def slots():
+        leaders = [each.up for each in cluster.machines if each.up.leadership.leader]
+        return [slot.held for node in leaders for slot in node.controls.listing().pools[0].disabled]
+
+    cluster.world.until(slots, 60 * SECOND)
+    assert (slots(), cluster.serving()) == ([True], [])
+    cluster.world.until(cluster.serving, 600 * SECOND)
+    assert slots() == [False]
+
+
 def test_an_unconfirmed_change_does_not_return_with_its_node():
     cluster = formed()
     confirmed(cluster, Change(Action.SET, "gpu", limit=2))

@@ -94,8 +94,9 @@ class ControlCommands:
     def _describe(self, leader: ServingLeader, name: str, pool: Pool) -> PoolInfo:
         key = name.encode()
         taken = require_member(self._local).state.table.held.taken_slots(key)
+        unknown = not leader.serving
         disabled = tuple(
-            DisabledSlot(slot, why.who, why.reason, why.since_ms, bool(taken >> slot & 1))
+            DisabledSlot(slot, why.who, why.reason, why.since_ms, unknown or bool(taken >> slot & 1), unknown)
             for slot, why in sorted(pool.disabled.items())
         )
         waiting = leader.lock_manager.waiting_for(key)
