@@ -7,7 +7,9 @@ import pytest
 
 from tests.support.cli_in_process import exported_secret
 from ticketing.common.inputs.problems import ConfigError
-from ticketing.operate.config.credentials.revoked_files import listed_by, listed_in
+from ticketing.operate.config.credentials.revoked_files import listed_by, listed_in, revoking
+from ticketing.operate.config.directory.cluster import ClusterDirectory
+from ticketing.operate.config.directory.records import Removal
 from ticketing.operate.config.edit import set_values
 from ticketing.operate.config.load import load_node
 from ticketing.protocol.reports.revocations import fingerprint
@@ -101,3 +103,39 @@ def test_out_destroys_no_file_and_git_stages_no_secret(hosts, tmp_path):
         hosts.run(f"token add --name {name} --out empty")
         assert (tmp_path / "empty").read_text() == exported_secret(hosts.root, name) + "\n"
     assert git("check-ignore", "empty") == "empty\n"
+
+
+@pytest.mark.parametrize(("kind", "other"), [("client", "admin"), ("admin", "client")])
+@pytest.mark.parametrize("commands", [["rotate --yes"], ["add", "remove --old --yes"]])
+def test_a_secret_of_both_kinds_is_revoked_only_with_the_second(hosts, tmp_path, kind, other, commands):
+    (tmp_path / "secret").write_text(shared := hosts.token(other))
+    hosts.run(f"token add --kind {kind} --from secret")
+    assert hosts.token(kind) == shared
+    for command in commands:
+        hosts.run(f"token {command} --kind {kind}")
+    assert not any(fingerprint(shared) in each for each in lists(hosts.directories.values()))
+    hosts.run(f"token rotate --kind {other} --yes")
+    assert all(fingerprint(shared) in each for each in lists(hosts.directories.values()))
+
+
+def test_a_removal_leaves_a_token_that_is_not_revoked(hosts):
+    working = hosts.token()
+    newer = hosts.run("token add")["fingerprint"]
+    for file in hosts.root.glob("node-*/node.toml"):  # Another copy has revoked it through the nodes.
+        set_values(file, {"secrets.revoked": [newer]})
+    for which in ("--old", fingerprint(working)):
+        hosts.refuses(f"token remove {which} --yes", 2)
+        assert "token tidy" in hosts.output
+    hosts.run("token tidy")
+    assert hosts.token() == working
+
+
+def test_no_hint_offers_to_keep_a_revoked_token(hosts):
+    cluster = ClusterDirectory(hosts.root)
+    with cluster.lock():  # A pull has brought back the token of an unfinished removal.
+        cluster.token_changes.removals = [Removal("client", [hosts.leaked], name="leaked", whole=True)]
+        cluster.commit(revoking(cluster.nodes(), [hosts.leaked]))
+    hosts.run("token remove --disconnect --yes", 9)
+    assert "keep it" not in hosts.output
+    hosts.run(f"token remove {hosts.leaked} --yes")
+    assert not hosts.newest().named

@@ -126,6 +126,20 @@ async def test_an_admin_token_alone_revokes_nothing(started, nodes):
     assert (await command(root, "token remove billing --yes -o json"))["untidied"] == []
 
 
+async def test_removing_an_admin_token_keeps_the_client_token_with_the_same_secret(
+    started, accepts, tmp_path
+):
+    cluster = await started(nodes=1)
+    root, (node,) = cluster.folder, cluster.nodes
+    for line in ("token add", "token add --kind admin"):
+        await command(root, line)
+    (tmp_path / "secret").write_text(shared := token_in(root, "client"))
+    await command(root, f"token add --kind admin --from {tmp_path}/secret --files-only")
+    await command(root, f"token remove {fingerprint(shared)} --kind admin --yes")
+    assert await accepts(node, shared)
+    assert (await request(node.admin, "GET", "/v1/status", token=shared))[0] == 401
+
+
 @pytest.mark.parametrize("chart", [False, True])
 async def test_tidy_recovers_from_a_backup_with_only_revoked_tokens(
     started, accepts, tmp_path, monkeypatch, chart

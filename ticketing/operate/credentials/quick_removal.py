@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ticketing.common.advice import HINT, Prose, cmd, joined, prose_of
 from ticketing.common.inputs.problems import ConfigError
 from ticketing.operate.api_client.errors import AdminError
+from ticketing.operate.config.credentials.revoked_files import revocable
 from ticketing.operate.config.credentials.secret_files import by_fingerprint
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.directory.records import Removal
@@ -87,6 +88,12 @@ class Selection:
         )
         return removals.describe(kind, secrets) if secrets and kept else None
 
+    def is_revocable(self, removal: Removal) -> bool:
+        """Return whether revoking these secrets would end no token of the other kind, here or on the nodes."""
+        wanted = {*removal.fingerprints, *removal.logins}
+        others = self._unnamed(self._loaded, "admin" if removal.kind == "client" else "client")
+        return bool(removal.name) or revocable(self._running.nodes, removal.kind, wanted) - others == wanted
+
     @staticmethod
     def _unnamed(found: list[Removal], kind: str) -> set[str]:
         return {each.fingerprints[0] for each in found if each.kind == kind and not each.name}
@@ -113,7 +120,10 @@ def remove(
 
     """
     running = Running.ask(cluster)
-    if not running.keep_revocations or (removal := select(Selection(cluster, running))) is None:
+    if not running.keep_revocations:
+        return None, yes
+    removal = select(selection := Selection(cluster, running))
+    if removal is None or not selection.is_revocable(removal):
         return None, yes
     removals.confirm_removal(cluster, removal, yes=yes, final=True)
     if not (stored := running.revoke(removal)).nodes:

@@ -4,7 +4,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from ticketing.common.inputs.files import read_bytes
-from ticketing.common.inputs.values import token_spellings
+from ticketing.common.inputs.values import parse_token, token_spellings
+from ticketing.operate.config.credentials.secret_files import by_fingerprint
 from ticketing.operate.config.directory.journal import Changes
 from ticketing.operate.config.directory.records import Removal
 from ticketing.operate.config.edit import edited_text
@@ -55,6 +56,24 @@ def revoking(
 def is_among(secret: str, fingerprints: Collection[str]) -> bool:
     """Return whether a secret has one of these fingerprints, with or without its padding."""
     return any(fingerprint(spelling) in fingerprints for spelling in token_spellings(secret))
+
+
+def revocable(nodes: Sequence[LoadedNode], kind: str, fingerprints: Iterable[str]) -> set[str]:
+    """Return those of these fingerprints of unnamed secrets that their removal revokes.
+
+    One secret can be both a client token and an admin token. A revocation would end both, so only the removal of the
+    second one revokes that secret. Peer secrets are never revoked.
+    """
+    if kind == "peer":
+        return set()
+    others = by_fingerprint(nodes, "admin" if kind == "client" else "client")
+    staying = set(map(parse_token, others.values()))
+    shared = [
+        each for each in (by_fingerprint(nodes, kind) | others).values() if parse_token(each) in staying
+    ]
+    return set(fingerprints) - {
+        fingerprint(spelling) for each in shared for spelling in token_spellings(each)
+    }
 
 
 def leftovers(node: LoadedNode, revoked: Collection[str]) -> Iterator[tuple[Path, Removal]]:

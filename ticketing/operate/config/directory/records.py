@@ -117,7 +117,7 @@ class Removal(msgspec.Struct):
     kind: str
     fingerprints: Annotated[list[str], msgspec.Meta(min_length=1)]
     logins: list[str] = msgspec.field(default_factory=list)
-    """The fingerprints of the trimmed secrets. Nothing reads them, but after a rollback 2.0 requires the key."""
+    """The fingerprints of the trimmed secrets. After a rollback, 2.0 requires the key."""
     name: str = ""
     """Empty for unnamed tokens."""
     whole: bool = False
