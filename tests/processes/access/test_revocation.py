@@ -1,6 +1,7 @@
 """`token remove` and `token tidy` on real nodes, which run from `cluster.folder`."""
 
 import asyncio
+import contextlib
 import shutil
 
 import pytest
@@ -124,6 +125,23 @@ async def test_an_admin_token_alone_revokes_nothing(started, nodes):
     assert await revoke(client, client) == (409, "last_token")
     assert (await node.status())["tokens"]["revoked"] == 0
     assert (await command(root, "token remove billing --yes -o json"))["untidied"] == []
+
+
+async def test_a_command_whose_body_arrives_after_the_removal_of_its_token_is_refused(started, tmp_path):
+    cluster = await started(nodes=1)
+    root, (node,) = cluster.folder, cluster.nodes
+    await command(root, f"token add --kind admin --out {tmp_path}/secret")
+    secret, body = (tmp_path / "secret").read_text().strip(), b'{"action": "pause", "key": "k"}'
+    head = f"POST /v1/controls HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer {secret}\r\n"
+    reader, writer = await asyncio.open_connection(*node.admin.rsplit(":", 1))
+    with contextlib.closing(writer):
+        writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode())
+        proofs = {"proofs": {(wanted := fingerprint(secret)): [proof(secret.encode(), wanted)]}}
+        assert (await request(node.admin, "POST", "/v1/revocations", proofs, token=node.admin_token))[
+            0
+        ] == 200
+        writer.write(body)
+        assert b" 401 " in await reader.readline()
 
 
 async def test_removing_an_admin_token_keeps_the_client_token_with_the_same_secret(

@@ -50,7 +50,9 @@ def tidy(cluster: ClusterDirectory) -> Result:
         outcome = change.deliver("revoked tokens tidied", withdraws=True)
     lines: list[Prose] = [f"Removed the revoked {each.subject} from the files." for each in dropped]
     lines = lines or ["The files in this directory have no revoked token."]
-    lines += [f"{file} has a new token. Give it to everything that uses it." for file in switched]
+    lines += [
+        f"{file} has a new token with full rights. Give it to everything that uses it." for file in switched
+    ]
     fields: dict[str, object] = {
         "fingerprints": [own for each in dropped for own in each.fingerprints],
         "names": (names := [each.name for each in dropped if each.whole]),

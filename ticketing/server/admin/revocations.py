@@ -57,8 +57,6 @@ class RevocationRoutes:
         async def action() -> Result:
             settings, revocations = self._settings(), self._node.revocations
             caller = require_full_admin(request, settings)
-            if self._node.is_revoked(caller.secret):  # That can happen while the body arrives.
-                raise ApiError(401, "unauthorized", "the admin token is revoked")
             for wanted, proofs in body.proofs.items():
                 _check_proofs(settings.node, wanted, proofs)
             self._keep_access(settings.node, caller, body.proofs)
