@@ -45,7 +45,7 @@ def test_search_suspend_and_resume(cluster):
         send("q", until=["exit=0"])
 
 
-@pytest.mark.parametrize(("page", "title"), [("investigate-a-lock", "Dashboard"), ("troubleshooting", None)])
+@pytest.mark.parametrize(("page", "title"), [("dashboard", None), ("troubleshooting", None)])
 def test_manual_examples(cluster, monkeypatch, page, title):
     monkeypatch.chdir(cluster.config.parent)
     blocks = re.findall(r"```sh\n(.*?)```", section(page, title), re.DOTALL)

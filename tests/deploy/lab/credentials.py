@@ -1,4 +1,4 @@
-"""The procedures of credentials.md and close-a-leak.md, for each way of delivering files.
+"""The procedures of the pages in credentials/ and of close-a-leak.md, for each way of delivering files.
 
 Each takes the operator of a healthy cluster with TLS, runs beside the client, and leaves the cluster healthy.
 """
@@ -10,13 +10,14 @@ from tests.deploy.lab.operator import REFUSED, UNHEALTHY
 from tests.support.runbook import commands
 
 TEAM = "billing"
+SECRETS, CERTIFICATES = "credentials/rotate-secrets", "credentials/certificates"
 ROTATIONS = {
-    "Client token": {"client_tokens"},
-    "Rotate a token": {"named_tokens"},
-    "Admin token": {"admin_tokens"},
-    "Peer secret": {"peer_secrets"},
-    "Node certificates": {"certificate"},
-    "Certificate authority": {"authorities", "certificate"},
+    (SECRETS, "Client token"): {"client_tokens"},
+    (SECRETS, "Named token"): {"named_tokens"},
+    (SECRETS, "Admin token"): {"admin_tokens"},
+    (SECRETS, "Peer secret"): {"peer_secrets"},
+    (CERTIFICATES, "Node certificates"): {"certificate"},
+    (CERTIFICATES, "Certificate authority"): {"authorities", "certificate"},
 }
 """The kinds of credential that each section replaces."""
 _CLIENT_FILES = {"client_tokens": 0, "named_tokens": 1}
@@ -70,9 +71,9 @@ def replacing(operator, kinds):
 def rotate_each_credential(operator):
     manage(operator, f"ticketing token add --name {TEAM}")
     with operator.client(TEAM):
-        for title, kinds in ROTATIONS.items():
+        for (page, title), kinds in ROTATIONS.items():
             with replacing(operator, kinds):
-                for line in commands("credentials", title):
+                for line in commands(page, title):
                     manage(operator, line.command)
         manage(operator, "ticketing doctor")
 

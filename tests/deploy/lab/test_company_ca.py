@@ -139,10 +139,10 @@ def test_dead_host_moves_after_a_renewal(created):
 def test_whole_life(created):
     operator, machines = created, created.machines
     with operator.client():
-        operator.follow("credentials", "Give a team its own token")
+        operator.follow("credentials/team-tokens", "Add the token")
         operator.shell("cp -r ticketing-cluster/tokens/billing leaked")
         operator.renew()
-        operator.follow("credentials", "Revoke a token")
+        operator.follow("credentials/revoke-a-token", "2. Remove the token")
         operator.run("acquire billing/1 --config leaked", REFUSED)
         operator.renew()
         operator.follow(PAGE, "Check the certificates")
@@ -182,7 +182,7 @@ def test_cluster_leaves_the_built_in_ca(operator):
     operator.follow("set-up", "Start the cluster")
     trust_both, change_paths, drop_old = (line.command for line in commands(PAGE, "Change the roots"))
     with operator.client():
-        operator.follow(PAGE, "Switch a running cluster")
+        operator.follow("company-ca/switch", "Switch a running cluster")
         operator.shell(trust_both)
         assert [operator.try_shell(early).returncode for early in (change_paths, drop_old)] == [UNHEALTHY] * 2
         operator.run_agents(A, B, C)
@@ -216,7 +216,7 @@ def test_containers_read_renewed_files_from_the_host(installation, tmp_path_fact
         )
         with operator.client():
             issue("node-1", "renewed")
-            operator.follow("compose", "Replace a node")
+            operator.follow("compose-maintenance", "Replace a node")
             wait_for(
                 lambda: "renewed" in operator.run("cert show")["certificates"][0]["names"], "node-1 reloads"
             )

@@ -21,7 +21,13 @@ cd checkout
 for file in $(find ticketing -name '*.py'); do cmp $file /opt/ticketing/lib/python3*/site-packages/$file || exit; done
 """
 """The working tree can have the version number of the last release, so only the files tell the two apart."""
-ROTATIONS = ("Client token", "Admin token", "Peer secret", "Node certificates", "Certificate authority")
+ROTATIONS = (
+    ("credentials/rotate-secrets", "Client token"),
+    ("credentials/rotate-secrets", "Admin token"),
+    ("credentials/rotate-secrets", "Peer secret"),
+    ("credentials/certificates", "Node certificates"),
+    ("credentials/certificates", "Certificate authority"),
+)
 
 
 @pytest.fixture
@@ -58,7 +64,7 @@ def test_upgrade_and_rollback_lose_no_lock(systemd_cluster):
         assert operator.versions() == {LAST_VERSION}
         restart_into(operator)
         with operator.finishing_the_upgrade():
-            operator.follow("restart-and-upgrade", "Finish the upgrade")
+            operator.follow("UPGRADING.md", "Finish the upgrade")
         after = operator.healthy()
         assert after["domain"] == before["domain"]
         for old, new in zip(before["nodes"], after["nodes"], strict=True):
@@ -81,13 +87,15 @@ def test_rotations_lose_no_lock_and_revoke_the_old_credentials(operator):
         "Certificate authority": "acquire key --config before",
     }
     with operator.client():
-        operator.follow("set-up", "Change the configuration")
-        operator.follow("credentials", "Share a cluster between teams")
+        operator.follow("configure", "Edit the files and push them")
+        operator.follow("credentials/team-tokens", None)
+        operator.follow("credentials/rotate-secrets", "Named token")
+        operator.follow("credentials/revoke-a-token", "2. Remove the token")
         record = (node / "state/record.json").read_bytes()
-        for title in ROTATIONS:
+        for page, title in ROTATIONS:
             operator.shell("rm -rf before; cp -r ticketing-cluster before")
             files = [(node / name).read_bytes() for name in ("node.toml", "tls/node.key")]
-            for line in commands("credentials", title):
+            for line in commands(page, title):
                 # The client is still connected with the old token, so the command would ask.
                 operator.shell(line.command.replace("--finish", "--finish --yes"))
                 operator.fencing_token()
@@ -125,16 +133,16 @@ def test_replacement_loses_no_lock_and_retires_the_old_host(operator):
 
 
 def test_resize_from_a_rebuilt_directory_loses_no_lock(operator):
-    operator.follow("set-up", "Back up the cluster directory")
+    operator.follow("cluster-directory", "Back up the cluster directory")
     archive = "~/ticketing-backup/ticketing-cluster.tgz"
     operator.shell(f"rm -r ticketing-cluster; tar -xf {archive} ticketing-cluster/ca/ca.key")
-    operator.follow("set-up", "If the cluster directory is lost")
+    operator.follow("cluster-directory", "If the cluster directory is lost")
     operator.shell("ticketing deploy systemd")
     with operator.client():
         operator.prepare("d.example", "e.example")
-        operator.follow("replace-a-node", "Grow to five nodes")
+        operator.follow("resize", "Grow to five nodes")
         assert operator.healthy()["redundancy"] == 2
-        operator.follow("replace-a-node", "Shrink to three nodes")
+        operator.follow("resize", "Shrink to three nodes")
         for name in ("node-4", "node-5"):
             assert_retired(operator.machines[HOSTS[name]], name)
         assert operator.healthy()["redundancy"] == 1
@@ -142,8 +150,8 @@ def test_resize_from_a_rebuilt_directory_loses_no_lock(operator):
 
 def test_recovery_after_quorum_loss_and_after_a_destroyed_host(operator):
     machines, tokens = operator.machines, [operator.fencing_token()]
-    operator.follow("runbooks", "Check it by hand")
-    operator.follow("troubleshooting", "Clocks")
+    operator.follow("monitoring", "Check it by hand")
+    operator.follow("incidents/clocks", "When grants stop")
 
     for host in ("a.example", "b.example"):
         machines[host].power_off()
@@ -152,7 +160,7 @@ def test_recovery_after_quorum_loss_and_after_a_destroyed_host(operator):
     for host in ("a.example", "b.example"):
         machines[host].boot()
     operator.wait_for(lambda status: all(node["reachable"] for node in status["nodes"]), "all nodes run")
-    operator.follow("quorum-loss", "Form the domain")
+    operator.follow("incidents/recover-by-hand", "Form the domain")
     operator.healthy()
     tokens.append(operator.fencing_token())
 

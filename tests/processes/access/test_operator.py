@@ -51,7 +51,11 @@ def comparable(output):
 
 
 async def test_guide(node, tmp_path):
-    page = section("credentials", "Share a cluster between teams")
+    page = (
+        section("credentials/team-tokens")
+        + section("credentials/rotate-secrets", "Named token")
+        + section("credentials/revoke-a-token", "2. Remove the token")
+    )
     steps = re.findall(r"(?m)^ops\$ ticketing (.*)\n((?:(?!ops\$|```).*\n)*)", page)
     assert len(steps) == page.count("ops$") > 0
     for command, expected in steps:

@@ -1,4 +1,4 @@
-"""The number of grants that docs/operations/investigate-a-lock.md says the history holds."""
+"""The number of grants that docs/operations/keep-more-history.md says the history holds."""
 
 from itertools import islice
 
