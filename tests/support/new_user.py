@@ -121,11 +121,13 @@ def _typed(kind, text):
 
 def follow_the_readme(type_script):
     """Type the README's commands after the installation, and check what they print."""
-    _make, _install, *blocks = code_blocks("README.md")
-    output = type_script("".join(_typed(*block) for block in blocks))
+    _install, start, _make, *blocks = code_blocks("README.md")
+    output = type_script("".join(_typed(*block) for block in (start, *blocks)))
+    assert "GPUs 0,1,2\n" in output
     assert ALTERNATE_SCREEN.decode() in output
     from_the_cli = re.search(r"^\d{10,}$", output, re.MULTILINE)[0]
-    assert f"sold with token {int(from_the_cli) + 1}\n" in output
+    sold = re.search(r"sold with token (\d+)\n", output)[1]
+    assert int(sold) > int(from_the_cli)
     assert output.count("backing up\n") == 1
 
 

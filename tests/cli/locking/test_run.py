@@ -358,7 +358,8 @@ def test_flags_that_do_not_fit_together_are_refused(run_cli, words):
 
 
 def test_a_weight_takes_all_its_permits_or_none(ticketing, tmp_path):
-    (sample,), (output,) = (code_blocks("docs/concepts/locks.md", "Weights", kind) for kind in ("sh", "text"))
+    page = "docs/reference/pools.md"
+    (sample,), (output,) = (code_blocks(page, "Weights", kind) for kind in ("sh", "text"))
     assert shell(sample, ticketing.environment) == (0, output, "")
 
     pool = ("gpu", "--limit", "8", "--wait", "0")

@@ -75,10 +75,8 @@ def test_links_lead_from_the_readme_to_every_page():
 
 def test_a_users_page_does_not_link_into_the_design():
     found = set()
-    for page in set(USER_PAGES) - {DOCS / "index.md"}:
+    for page in set(USER_PAGES) - {DOCS / "index.md", DOCS / "concepts/how-we-test.md"}:
         text = page.read_text()
-        if page.name == "guarantees.md":
-            text = text.partition("\n## How we know it is correct\n")[0]
         found |= {f"{page.relative_to(PROJECT)}: {link}" for link in pages.links(text) if "design/" in link}
     assert sorted(found) == []
 
