@@ -26,7 +26,7 @@ def run(api, *words, **options):
 
 def test_curl_example(api):
     program("curl")
-    (script,), (shown,) = examples("http.md", language="sh"), examples("http.md", language="json")
+    (script,), (shown,) = (examples("http.md", "Take a lock", kind) for kind in ("sh", "json"))
     for line, expected in zip(run(api, "sh", "-c", script).splitlines(), shown.splitlines(), strict=True):
         assert list(json.loads(line)) == list(json.loads(expected))
 

@@ -1,4 +1,4 @@
-"""The samples of docs/guides/scripts.md, against real nodes and PostgreSQL.
+"""The shell samples in docs/guides/jobs, against real nodes and PostgreSQL.
 
 Set TICKETING_TESTS_STEP_S to make each step of a pipeline last longer. With 130, a pipeline outlasts the longest lease.
 """
@@ -27,10 +27,20 @@ from tests.support.waiting import until, until_sync
 pytestmark = pytest.mark.process
 
 STEP_S = float(os.environ.get("TICKETING_TESTS_STEP_S", "0"))
+PAGE_OF = {
+    None: "pipelines",
+    "Hold a lock across a pipeline's steps": "pipelines",
+    "Share several environments": "environments",
+    "GitHub Actions": "github-and-gitlab",
+    "GitLab CI": "github-and-gitlab",
+    "Run a migration once": "migrations",
+    "Reboot one host at a time": "reboots",
+    "Give a tool time to save its state": "run-a-command",
+}
 
 
-def blocks(title):
-    return examples("scripts.md", title, "sh")
+def blocks(title, language="sh"):
+    return examples(f"docs/guides/jobs/{PAGE_OF[title]}.md", title, language)
 
 
 def write_program(path, text):
@@ -187,7 +197,7 @@ def test_step_that_is_cancelled_while_it_waits_deploys_nothing(start, work, titl
 
 
 def pipeline_file(title, standalone):
-    (text,) = examples("scripts.md", title, "yaml")
+    (text,) = blocks(title, "yaml")
     return changed(text, "/etc/ticketing/client.toml", str(standalone.config))
 
 

@@ -83,7 +83,7 @@ def test_install_without_ssh_starts_the_node_and_never_replaces_its_files(operat
 
 
 def test_timer_runs_a_job_on_one_host_and_stops_it_with_one_signal(operator):
-    units = code_blocks("docs/guides/jobs.md", "systemd timer", "ini")
+    units = code_blocks("docs/guides/jobs/cron.md", "systemd timer", "ini")
     job = "#!/bin/bash\ntrap 'echo TERM; sleep 1; stop=1' TERM\necho started\nuntil [ $stop ]; do sleep 0.1; done\n"
     first, second = hosts = [operator.machines[name] for name in ("a.example", "b.example")]
     for host in hosts:

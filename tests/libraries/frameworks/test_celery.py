@@ -68,7 +68,9 @@ def test_no_task_is_lost_to_a_held_key_a_retry_a_crash_or_a_backlog(apps, rival)
     if not shutil.which("redis-server"):
         missing("Redis is not installed (Debian: apt-get install redis-server)")
     apps.start("redis-server", "--port", "0", "--unixsocket", "socket", "--save", "")
-    apps.write(tasks="\n".join(examples("jobs.md", "Celery")), worker=WORKER, work=WORK)
+    apps.write(
+        tasks="\n".join(examples("docs/guides/jobs/task-queues.md", "Celery")), worker=WORKER, work=WORK
+    )
     wait_for("socket")
     apps.python("-c", PRODUCER)
     expire("queued-export/backlog")

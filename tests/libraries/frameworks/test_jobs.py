@@ -1,4 +1,4 @@
-"""The Python samples of docs/guides/jobs.md and testing.md, in the real frameworks."""
+"""The Python samples in docs/guides/jobs and docs/guides/testing-python.md, in the real frameworks."""
 
 import signal
 import sys
@@ -27,7 +27,7 @@ scheduler.start()
 
 
 def test_apscheduler_runs_a_short_job_on_the_first_host(apps, rival):
-    host = examples("jobs.md", "APScheduler")[0].replace("scheduler.start()", FIRE_NOW)
+    host = examples("docs/guides/jobs/schedulers.md", "APScheduler")[0].replace("scheduler.start()", FIRE_NOW)
     apps.write(host=host.replace("os._exit", "broker.close(); os._exit"), work="def back_up(): pass")
     assert apps.python("host.py") == "backed up\nNone\n"
     assert not rival.inspect_sync("backup").holders
@@ -40,7 +40,7 @@ def test_only_the_elected_scheduler_runs_and_another_takes_over(apps, rival):
         "import signal\nsignal.signal(2, signal.default_int_handler)\n"
         "def poll(ticket): print(ticket.token, flush=True)"
     )
-    apps.write(host=examples("jobs.md", "Elect one scheduler")[0], work=work)
+    apps.write(host=examples("docs/guides/jobs/elect-a-scheduler.md")[0], work=work)
     first = apps.start(sys.executable, "host.py", stdout=PIPE)
     assert first.stdout.readline() == "scheduling\n"
     second = apps.start(sys.executable, "host.py", stdout=PIPE)
@@ -69,11 +69,14 @@ def test_expiring_the_marker_ends_the_hold(ticketing_node):
 
 
 def test_module_level_broker_reaches_the_test_node_instead_of_the_developers(cluster, tmp_path):
-    (conftest,) = examples("testing.md", "Test a module-level broker")
+    (conftest,) = examples("testing-python.md", "Test a module-level broker")
     own = {"TICKETING_CONFIG": cluster["config"], "TICKETING_ADDRS": cluster["nodes"][0]["client"]}
     with Processes(tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", **own) as project:
         project.write(
-            conftest=conftest, test_tasks=TASK_TESTS, tasks=examples("jobs.md", "Celery")[0], work=""
+            conftest=conftest,
+            test_tasks=TASK_TESTS,
+            tasks=examples("docs/guides/jobs/task-queues.md", "Celery")[0],
+            work="",
         )
         assert "2 passed" in project.python("-m", "pytest", "-p", "pytest_ticketing")
 

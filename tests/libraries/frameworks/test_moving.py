@@ -13,9 +13,10 @@ from ticketing import LockTimeout
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.parametrize("title", ["From redis-py", "From kazoo"])
-def test_a_sample_prints_what_the_page_says(apps, title):
-    (source,), (output,) = (examples("moving.md", title, kind) for kind in ("python", "text"))
+@pytest.mark.parametrize("library", ["redis-py", "kazoo"])
+def test_a_sample_prints_what_the_page_says(apps, library):
+    page = f"docs/guides/moving/{library}.md"
+    (source,), (output,) = (examples(page, language=kind) for kind in ("python", "text"))
     assert apps.python("-c", source) == output
 
 
@@ -26,7 +27,7 @@ def test_the_version_with_both_locks_excludes_both_neighbours(apps, rival):
     until_sync((apps.folder / "socket").exists, "Redis listens")
     with redis.Redis(unix_socket_path=str(apps.folder / "socket")) as old:
         names, held = {"r": old, "broker": rival}, []
-        exec(examples("moving.md", "Cut over without two holders")[0], names)
+        exec(examples("docs/guides/moving/cut-over.md")[0], names)
         names["book"](1, lambda _: held.extend([old.lock("seat:1").locked(), rival.mutex("seat:1").locked()]))
         with old.lock("seat:1"), pytest.raises(redis.exceptions.LockError):
             names["book"](1, held.append)

@@ -217,5 +217,7 @@ def test_a_deposed_program_saves_nothing(freeze, db, statement, lease):
 
 
 def test_the_sample_for_redsync_prints_what_the_page_says(module):
-    (source,), (output,) = (runbook.examples("moving.md", "From redsync", kind) for kind in ("go", "text"))
+    (source,), (output,) = (
+        runbook.examples("docs/guides/moving/redsync.md", language=kind) for kind in ("go", "text")
+    )
     assert build_and_run(module, source) == output

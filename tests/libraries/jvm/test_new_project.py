@@ -274,15 +274,17 @@ async def test_spring_replicas_sell_each_seat_once_and_share_a_job(shop_commands
 
 
 def test_the_sample_for_redisson_prints_what_the_page_says(project, node, tmp_path):
-    (source,), (output,) = (runbook.examples("moving.md", "From Redisson", kind) for kind in ("java", "text"))
+    (source,), (output,) = (
+        runbook.examples("docs/guides/moving/redisson.md", language=kind) for kind in ("java", "text")
+    )
     (tmp_path / "Moved.java").write_text(source)
     command = ["java", *java_options(project), tmp_path / "Moved.java"]
     assert subprocess.check_output(command, env=configured(node), text=True, timeout=120) == output
 
 
-@pytest.mark.parametrize(("title", "stands_again"), [("From Curator", True), ("From Hazelcast", False)])
-def test_a_moved_leader_works_only_while_it_holds_the_key(project, node, tmp_path, title, stands_again):
-    (source,) = runbook.examples("moving.md", title, "java")
+@pytest.mark.parametrize(("page", "stands_again"), [("curator", True), ("hazelcast", False)])
+def test_a_moved_leader_works_only_while_it_holds_the_key(project, node, tmp_path, page, stands_again):
+    (source,) = runbook.examples(f"docs/guides/moving/{page}.md", language="java")
     # A shorter lease brings the extension that finds the loss forward.
     (tmp_path / "Elected.java").write_text(source.replace("ofSeconds(40)", "ofSeconds(9)"))
     command = ["java", *java_options(project), tmp_path / "Elected.java"]

@@ -212,14 +212,20 @@ def test_a_deposed_program_saves_nothing(examples, node, python, wakes):
     assert ben.returncode == 0
 
 
-def job_sample(name):
-    (source,) = (text for _, text in code_blocks("docs/guides/jobs.md") if text.startswith(f"// {name}\n"))
+def job_sample(page, name):
+    (source,) = (
+        text for _, text in code_blocks(f"docs/guides/jobs/{page}.md") if text.startswith(f"// {name}\n")
+    )
     return source
 
 
 def test_node_cron_runs_the_job_on_one_replica(examples, node):
     """Each replica fires once, after the previous one has exited. A long hold allows for a slow start."""
-    source = job_sample("scheduler.mjs").replace("0 3 * * *", "* * * * * *").replace("30_000", "250_000")
+    source = (
+        job_sample("schedulers", "scheduler.mjs")
+        .replace("0 3 * * *", "* * * * * *")
+        .replace("30_000", "250_000")
+    )
     (examples / "scheduler.mjs").write_text(
         source.replace("timezone:", "maxExecutions: 1, noOverlap: true, timezone:")
     )
@@ -230,7 +236,7 @@ def test_node_cron_runs_the_job_on_one_replica(examples, node):
 def test_bullmq_loses_no_job_and_no_error(examples, node):
     if not shutil.which("redis-server"):
         missing("Redis is not installed (Debian: apt-get install redis-server)")
-    (examples / "worker.mjs").write_text(job_sample("worker.mjs"))
+    (examples / "worker.mjs").write_text(job_sample("bullmq", "worker.mjs"))
     command = ["redis-server", "--port", "0", "--unixsocket", "socket", "--save", ""]
     with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder) as redis:
         try:
@@ -625,7 +631,7 @@ def test_the_prisma_shop_oversells_without_its_lock(examples, tmp_path):
 
 def test_the_sample_for_node_redlock_prints_what_the_page_says(project, node):
     (source,), (output,) = (
-        runbook.examples("moving.md", "From node-redlock", kind) for kind in ("js", "text")
+        runbook.examples("docs/guides/moving/node-redlock.md", language=kind) for kind in ("js", "text")
     )
     (project / "moved.mjs").write_text(source)
     assert run("node", "moved.mjs", cwd=project) == output
