@@ -129,7 +129,7 @@ async def call_provider(action: str, order_id: str, payment: str | None) -> str:
     """Stand in for a provider's `authorize`, which returns the payment's id, and its `capture` and `void` of that id.
 
     A real `authorize` must ask for manual capture, or it charges a customer whose hold has expired. Each action must
-    be safe to repeat. docs/guides/payments.md has the rules for Stripe and Adyen.
+    be safe to repeat. docs/guides/sell/payment-provider.md has the rules for Stripe and Adyen.
     """
     await asyncio.sleep(0.05)
     return payment or f"payment-{order_id}"

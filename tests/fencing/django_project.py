@@ -1,4 +1,4 @@
-"""A project with the admin, `ATOMIC_REQUESTS`, a replica and a pool, whose tests run the web guide's Django recipes.
+"""A project with the admin, `ATOMIC_REQUESTS`, a replica and a pool, whose tests run the guides' Django recipes.
 
 Django's settings are global, so test_django_project.py runs this module in a process of its own.
 """
@@ -19,7 +19,7 @@ from django.test import Client, TestCase
 from django.test.utils import CaptureQueriesContext
 from django.urls import path
 
-from tests.fencing.samples.published import WEB, changed, sample
+from tests.fencing.samples.published import DJANGO, DJANGO_ADMIN, changed, sample
 from tests.support.postgres import DATABASE, USER
 from tests.support.waiting import until_sync
 from ticketing.fencing import create_marks, fenced_transaction
@@ -27,7 +27,7 @@ from ticketing.fencing import create_marks, fenced_transaction
 POOL = 3
 LONG = "wait=60, lease=60"
 recipes = {"__name__": __name__}
-exec(sample(WEB, "class Router"), recipes)
+exec(sample(DJANGO, "class Router"), recipes)
 database = {
     "ENGINE": "django.db.backends.postgresql",
     "NAME": DATABASE,
@@ -79,8 +79,12 @@ class Seat(models.Model):
 
 
 sys.modules["shop.models"] = SimpleNamespace(Sale=Sale)
-for contains in "get_or_create(", "def sell(", "class SeatAdmin(":
-    exec(changed(sample(WEB, contains), "wait=2, lease=5", LONG), recipes)
+for page, contains in (
+    (DJANGO, "get_or_create("),
+    (DJANGO_ADMIN, "def sell("),
+    (DJANGO_ADMIN, "class SeatAdmin("),
+):
+    exec(changed(sample(page, contains), "wait=2, lease=5", LONG), recipes)
 broker, sell = recipes["broker"], recipes["sell"]
 admin.site.register(Seat, recipes["SeatAdmin"])
 urlpatterns = [

@@ -105,7 +105,7 @@ async def test_a_failed_cart_keeps_no_seat(seats_url, broker, tasks):
         async with pool.connection() as db:
             return [owner async for (owner,) in await db.execute("SELECT owner FROM seats ORDER BY id")]
 
-    source = examples("fencing.md", "Sell a cart")[0].replace("wait=2", "wait=60")
+    source = examples("docs/guides/sell/cart.md")[0].replace("wait=2", "wait=60")
     if tasks:
         source = source.replace("for seat in sorted(seats):", "async def sell(seat):") + IN_TASKS
     async with AsyncConnectionPool(seats_url, min_size=1, kwargs={"autocommit": True}, open=False) as pool:

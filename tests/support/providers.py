@@ -1,6 +1,6 @@
 """Payment providers with the rules of Stripe's and Adyen's references.
 
-`request` is the provider's side. `call` is a shop's `call_provider`, written as docs/guides/payments.md says.
+`request` is the provider's side. `call` is a shop's `call_provider`, which follows the manual's rules.
 """
 
 import re
@@ -11,7 +11,8 @@ from uuid import uuid4
 
 from tests.support.source_tree import PROJECT
 
-(_KEY,) = re.findall(r"`([^`]+)` as its idempotency key", (PROJECT / "docs/guides/payments.md").read_text())
+_RULES = (PROJECT / "docs/guides/sell/payment-provider.md").read_text()
+(_KEY,) = re.findall(r"`([^`]+)`\s+as\s+its\s+idempotency\s+key", _RULES)
 _RESULTS = {"capture": "captured", "void": "voided"}
 
 

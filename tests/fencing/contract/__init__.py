@@ -1,4 +1,4 @@
-"""The guarantees of docs/guides/fencing.md, checked against every driver of every library.
+"""The guarantees of docs/reference/fenced-block.md, checked against every driver of every library.
 
 A library's tests subclass `Contract` and provide a seller. `seller.py` describes what a seller does, `scenarios.py`
 holds the table of scenarios, and `shop.py` the checks that follow every sale.

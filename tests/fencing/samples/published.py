@@ -6,7 +6,8 @@ import subprocess
 from tests.support.needs import missing
 from tests.support.source_tree import PROJECT
 
-FENCING, WEB = "docs/guides/fencing.md", "docs/guides/python-web.md"
+FENCING, SELL = "docs/guides/fencing.md", "docs/guides/sell"
+DJANGO, DJANGO_ADMIN = f"{SELL}/django.md", f"{SELL}/django-admin.md"
 MOVING, PYTHON = "docs/guides/moving.md", "clients/python/README.md"
 _RELEASE_1_6 = "6fa27123"
 

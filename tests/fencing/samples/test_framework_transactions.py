@@ -9,7 +9,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
-from tests.fencing.samples.published import FENCING, changed, sample
+from tests.fencing.samples.published import SELL, changed, sample
 from tests.fencing.samples.sql_stores import MySQL
 from tests.fencing.shops import new_engine
 from tests.support import mysql, sampling
@@ -18,6 +18,7 @@ from ticketing.fencing import StaleSnapshotError, StaleTokenError, advance_marks
 
 pytestmark = pytest.mark.process
 
+PAGE = f"{SELL}/framework-transaction.md"
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 CASES = [f"{server}:{level}" for server in ("postgresql", "mariadb", "mysql") for level in LEVELS]
 IN_CI = [*CASES[:5], "sqlite:SERIALIZABLE"]
@@ -82,11 +83,11 @@ def sell_the_seat(search, store, level, source):
 
 @pytest.mark.parametrize("case", sampling.sample([*CASES, IN_CI[-1]], IN_CI))
 def test_each_isolation_level(search, store, case):
-    sell_the_seat(search, store, case.partition(":")[2], sample(FENCING, "def reserve("))
+    sell_the_seat(search, store, case.partition(":")[2], sample(PAGE, "def reserve("))
 
 
 def test_a_plain_lock_sells_the_seat_twice(search, postgresql):
-    source = changed(sample(FENCING, "def reserve("), "advance_marks(db, ticket, reread=True)", "pass")
+    source = changed(sample(PAGE, "def reserve("), "advance_marks(db, ticket, reread=True)", "pass")
     with pytest.raises(AssertionError, match="sold twice"):
         sell_the_seat(search, postgresql, LEVELS[0], source)
 

@@ -1,4 +1,4 @@
-"""The recipes of docs/guides/other-stores.md hold, and the mistakes that the page warns of do not."""
+"""The recipes for MongoDB, Redis and S3 hold, and the mistakes that their pages warn of do not."""
 
 import threading
 from functools import cache
@@ -8,13 +8,13 @@ import pytest
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
 from tests.fencing.samples.holder import LONG_S, Holder
 from tests.fencing.samples.other_stores import S3, MongoDB, Redis
-from tests.fencing.samples.published import changed, sample
+from tests.fencing.samples.published import SELL, changed, sample
 from ticketing import LeaseLost
 
 pytestmark = pytest.mark.process
 
-PAGE = "docs/guides/other-stores.md"
-START = sample(PAGE, "def lock_seat")
+START = sample("docs/guides/other-stores.md", "def lock_seat")
+PAGES = {MongoDB: f"{SELL}/mongodb.md", Redis: f"{SELL}/redis.md", S3: f"{SELL}/s3.md"}
 
 
 @pytest.fixture(scope="module")
@@ -62,13 +62,13 @@ RECIPES = [(MongoDB, "db.seats"), (MongoDB, "db.marks"), (Redis, "HSET"), (S3, "
     indirect=["search"],
 )
 def test_a_recipe(search, started, kind, text):
-    sell_the_seat(search, started(kind), sample(PAGE, text))
+    sell_the_seat(search, started(kind), sample(PAGES[kind], text))
 
 
 @pytest.mark.parametrize(("kind", "text"), RECIPES)
 def test_a_recipe_knows_its_buyer_as_a_number_and_as_text(node, started, kind, text):
     def run(holder):
-        sell = holder.execute(START + sample(PAGE, text), **store.names(holder))["sell"]
+        sell = holder.execute(START + sample(PAGES[kind], text), **store.names(holder))["sell"]
         return [sell(17, buyer) for buyer in (42, 42, "42", 43)]
 
     (store := started(kind)).reset(LONG_S)
@@ -79,7 +79,7 @@ def test_a_recipe_knows_its_buyer_as_a_number_and_as_text(node, started, kind, t
 
 def test_mongodb_needs_the_inc_in_a_tickets_second_transaction(search, started):
     earlier = 'db.marks.update_one({"_id": ticket.key}, {"$max": {"token": ticket.token}}, upsert=True)'
-    source = changed(sample(PAGE, "db.marks"), "return session.", f"{earlier}; return session.")
+    source = changed(sample(PAGES[MongoDB], "db.marks"), "return session.", f"{earlier}; return session.")
     with pytest.raises(AssertionError, match="sold twice"):
         sell_the_seat(search, started(MongoDB), changed(source, ', "$inc": {"transactions": 1}', ""))
 

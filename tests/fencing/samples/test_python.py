@@ -13,7 +13,7 @@ from sqlalchemy.exc import DBAPIError
 
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
 from tests.fencing.samples.holder import LONG_S
-from tests.fencing.samples.published import FENCING, PYTHON, changed, old_sample, sample
+from tests.fencing.samples.published import FENCING, PYTHON, SELL, changed, old_sample, sample
 from tests.fencing.samples.search import whole_in_ci
 from ticketing import BrokerClosed, TicketError
 from ticketing.fencing import StaleTokenError, advance_marks
@@ -59,7 +59,7 @@ def test_the_first_sale(search, postgresql):
 
 
 def test_the_cart(search, postgresql):
-    source = sample(FENCING, "def sell_cart(")
+    source = sample(f"{SELL}/cart.md", "def sell_cart(")
 
     async def run(holder):
         async with AsyncConnectionPool(str(postgresql.url(holder)), min_size=1, open=False) as pool:
@@ -145,7 +145,7 @@ def keep_the_ledger(search, store, source):
 
 def test_a_nightly_job(search, postgresql):
     """Ben is the second attempt, so Anna's marker ends with her lease."""
-    source = sample("docs/guides/jobs.md", "def charge_fees")
+    source = sample("docs/guides/jobs/record-each-run.md", "def charge_fees")
 
     def run(holder):
         broker, scheduler = holder.broker(), BlockingScheduler()
@@ -168,7 +168,7 @@ def test_a_nightly_job(search, postgresql):
 
 
 def test_an_elected_program(search, postgresql):
-    keep_the_ledger(search, postgresql, sample(FENCING, "def lead_and_save"))
+    keep_the_ledger(search, postgresql, sample(f"{SELL}/elected-program.md", "def lead_and_save"))
 
 
 def test_the_second_broker_of_1_6_loses_an_update(search, postgresql):

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.fencing.samples.check import DECLINED, FAILED, WROTE, check
-from tests.fencing.samples.published import FENCING, old_sample, sample
+from tests.fencing.samples.published import FENCING, SELL, old_sample, sample
 from tests.fencing.samples.search import whole_in_ci
 from tests.fencing.samples.sql_stores import MySQL
 from tests.support import sampling
@@ -104,7 +104,7 @@ def sell_a_single_row(search, store, script):
 
 @whole_in_ci
 def test_a_single_row(search, store):
-    sell_a_single_row(search, store, sample(FENCING, "token <= :token"))
+    sell_a_single_row(search, store, sample(f"{SELL}/single-row.md", "token <= :token"))
 
 
 @whole_in_ci

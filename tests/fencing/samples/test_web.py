@@ -12,7 +12,7 @@ from django import db
 from django.test import RequestFactory
 
 from tests.fencing.samples.check import DECLINED, FAILED, SEAT, WROTE, check
-from tests.fencing.samples.published import MOVING, WEB, changed, old_sample, sample
+from tests.fencing.samples.published import DJANGO, DJANGO_ADMIN, MOVING, SELL, changed, old_sample, sample
 from tests.fencing.shops import open_django
 from tests.support.postgres import DATABASE, USER
 from tests.support.runbook import section
@@ -22,6 +22,7 @@ from ticketing.fencing import NoTransactionError
 
 pytestmark = pytest.mark.process
 
+FASTAPI, FASTAPI_LOGIN, FLASK = (f"{SELL}/{name}.md" for name in ("fastapi", "fastapi-login", "flask"))
 ANSWERS = {200: WROTE, 201: WROTE, 409: DECLINED, 503: FAILED}
 SALES = "SELECT buyer FROM sales"
 ORDERS = "SELECT name FROM orders JOIN customers ON customers.id = customer_id"
@@ -76,32 +77,32 @@ def post(holder, app, path, engine=None, **options):
 
 
 def run_fastapi(store, driver, holder):
-    names = holder.execute(sample(WEB, "app = FastAPI()"), environment(store.url(holder, driver)))
+    names = holder.execute(sample(FASTAPI, "app = FastAPI()"), environment(store.url(holder, driver)))
     return post(
         holder, names["app"], f"/seats/{SEAT[holder.name]}/{holder.name}", names["Session"].kw["bind"]
     )
 
 
 def test_fastapi(search, postgresql):
-    (driver,) = re.findall(r"`(\S+):///shop`", section(WEB, "FastAPI"))
+    (driver,) = re.findall(r"`(\S+):///shop`", section(FASTAPI))
     search(postgresql, partial(run_fastapi, postgresql, driver), one_seat(postgresql, SALES))
 
 
 def run_dependency(store, source, holder):
-    source = sample(WEB, "app = FastAPI()") + source
+    source = sample(FASTAPI, "app = FastAPI()") + source
     names = holder.execute(source, environment(store.url(holder, "postgresql+psycopg")))
     path = f"/orders/{SEAT[holder.name]}/{holder.name}"
     return post(holder, names["app"], path, names["Session"].kw["bind"], raise_app_exceptions=False)
 
 
 def test_a_fastapi_dependency(search, postgresql):
-    run = partial(run_dependency, postgresql, sample(WEB, "def lock_seat("))
+    run = partial(run_dependency, postgresql, sample(FASTAPI, "def lock_seat("))
     search(postgresql, run, one_seat(postgresql, SALES))
 
 
 def test_a_dependency_with_the_default_scope_confirms_a_seat_twice(search, postgresql):
     run = partial(
-        run_dependency, postgresql, changed(sample(WEB, "def lock_seat("), ', scope="function"', "")
+        run_dependency, postgresql, changed(sample(FASTAPI, "def lock_seat("), ', scope="function"', "")
     )
     with pytest.raises(AssertionError, match="sold twice"):
         search(postgresql, run, one_seat(postgresql, SALES))
@@ -114,7 +115,7 @@ def test_asyncpg_has_the_gap_that_the_guide_warns_of(search, postgresql):
 
 
 def test_fastapi_with_a_blocking_session(search, postgresql):
-    source = sample(WEB, "app = FastAPI()") + sample(WEB, "Depends(login)")
+    source = sample(FASTAPI, "app = FastAPI()") + sample(FASTAPI_LOGIN, "Depends(login)")
 
     def run(holder):
         names = holder.execute(source, environment(postgresql.url(holder, "postgresql+psycopg")))
@@ -130,7 +131,7 @@ async def test_a_blocking_login_serves_more_buyers_than_threads_and_connections(
     url = f"postgresql+psycopg://{USER}@/{DATABASE}?host={postgres.folder}"
     monkeypatch.setenv("DATABASE_URL", url)
     monkeypatch.setenv("TICKETING_CONFIG", str(node.config))
-    source = sample(WEB, "app = FastAPI()") + sample(WEB, "Depends(login)")
+    source = sample(FASTAPI, "app = FastAPI()") + sample(FASTAPI_LOGIN, "Depends(login)")
     exec(changed(source, "wait=2, lease=5", "wait=60, lease=60"), names := {})
     options = {"base_url": "http://127.0.0.1", "headers": {"Authorization": "Bearer anna"}}
     async with (
@@ -163,7 +164,7 @@ def test_the_fastapi_shop(search, postgresql, goods):
 
 
 def test_flask(search, postgresql):
-    source = sample(WEB, "app = Flask(")
+    source = sample(FLASK, "app = Flask(")
 
     def run(holder):
         names = holder.execute(source, environment(postgresql.url(holder, "postgresql+psycopg")))
@@ -221,7 +222,7 @@ def replica(django_view, monkeypatch):
 
 
 def test_django(search, postgresql, django_view, replica):
-    search(postgresql, django_view(sample(WEB, "get_or_create(")), one_seat(postgresql, SALES))
+    search(postgresql, django_view(sample(DJANGO, "get_or_create(")), one_seat(postgresql, SALES))
 
 
 ATOMIC_VIEW = """
@@ -241,7 +242,33 @@ def buy(request, seat):
 
 
 def test_a_django_service_in_a_requests_transaction(search, postgresql, django_view, replica):
-    search(postgresql, django_view(sample(WEB, "def sell(") + ATOMIC_VIEW), one_seat(postgresql, SALES))
+    view = django_view(sample(DJANGO_ADMIN, "def sell(") + ATOMIC_VIEW)
+    search(postgresql, view, one_seat(postgresql, SALES))
+
+
+ADMIN_VIEW = """
+from types import SimpleNamespace
+from django.db import Error, transaction
+
+def buy(request, seat):
+    form = forms.modelform_factory(Sale, SaleForm, "__all__")({"seat": seat, "buyer": request.customer.token})
+    try:
+        with transaction.atomic():  # The admin validates and saves in one transaction.
+            if form.is_valid():
+                form.save()
+                return SimpleNamespace(status_code=200)
+            return SimpleNamespace(status_code=409 if "already sold" in form.errors["seat"][0] else 503)
+    except Error:
+        return SimpleNamespace(status_code=503)
+"""
+
+
+def test_the_form_of_djangos_admin(search, postgresql, django_view, replica):
+    source = sample(DJANGO_ADMIN, "class SaleForm(").partition("@admin.register")[0] + ADMIN_VIEW
+    search(postgresql, django_view(source), one_seat(postgresql, SALES))
+    unfenced = changed(source, "advance_marks(connection, ticket)", "pass")
+    with pytest.raises(AssertionError, match="sold twice"):
+        search(postgresql, django_view(unfenced), one_seat(postgresql, SALES))
 
 
 def test_the_django_shop(search, postgresql, django_view, replica):
@@ -254,7 +281,7 @@ def test_a_read_of_the_replica_is_refused_until_the_router_follows_the_guide(
     view = django_view(changed(sample(DJANGO_SHOP), "using=connection.alias", ""))
     with pytest.raises(NoTransactionError, match="'replica'"):
         search(postgresql, view, one_seat(postgresql, ORDERS))
-    exec(sample(WEB, "class Router"), names := {})
+    exec(sample(DJANGO, "class Router"), names := {})
     replica.db_for_read = names["Router"]().db_for_read
     search(postgresql, view, one_seat(postgresql, ORDERS))
 

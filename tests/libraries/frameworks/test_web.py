@@ -101,6 +101,11 @@ class Sale(models.Model):
 """
 
 
+def application(framework):
+    heading = {"FastAPI": "Write the application", "Django": "Write the view", "Flask": None}[framework]
+    return examples(f"docs/guides/sell/{framework.lower()}.md", heading)[0]
+
+
 def database(apps):
     return closing(sqlite3.connect(apps.folder / "shop.db", isolation_level="IMMEDIATE"))
 
@@ -114,7 +119,7 @@ def create_tables(apps):
 def serve_fastapi(apps, source=None):
     create_tables(apps)
     environment = "import os; os.environ['DATABASE_URL'] = 'sqlite+aiosqlite:///shop.db'\n"
-    apps.write(api=environment + (source or examples("python-web.md", "FastAPI")[0]))
+    apps.write(api=environment + (source or application("FastAPI")))
     return apps.serve("uvicorn api:app --fd {fd}")
 
 
@@ -122,13 +127,13 @@ def serve_django(apps, options, startup="", source=None):
     create_tables(apps)
     (apps.folder / "shop").mkdir()
     (apps.folder / "shop/models.py").write_text(MODELS)
-    apps.write(booking=source or examples("python-web.md", "Django")[0], project=DJANGO_PROJECT + startup)
+    apps.write(booking=source or application("Django"), project=DJANGO_PROJECT + startup)
     return apps.serve(f"gunicorn project --bind fd://{{fd}} {options}")
 
 
 def serve_flask(apps, source=None):
     create_tables(apps)
-    apps.write(app=source or examples("python-web.md", "Flask")[0])
+    apps.write(app=source or application("Flask"))
     return apps.serve("gunicorn app:app --threads 16 --bind fd://{fd} --env DATABASE_URL=sqlite:///shop.db")
 
 
@@ -164,7 +169,7 @@ def test_an_outage_is_503(tmp_path, framework):
 
 @pytest.mark.parametrize("framework", ["FastAPI", "Django"])
 def test_busy_is_429_and_a_stale_token_503(apps, framework):
-    port = serve(apps, framework, examples("python-web.md", framework)[0] + FAULTS)
+    port = serve(apps, framework, application(framework) + FAULTS)
     with database(apps) as db, db:
         advance_mark(db, "seat/2", 2**53 - 1)
     assert [post(port, f"/seats/{seat}/anna")[0] for seat in (1, 2, 3)] == [429, 503, 200]
@@ -172,7 +177,7 @@ def test_busy_is_429_and_a_stale_token_503(apps, framework):
 
 @pytest.mark.parametrize("framework", ["FastAPI", "Flask"])
 def test_an_empty_pool_is_503(apps, framework):
-    source = examples("python-web.md", framework)[0].replace('_URL"]', '_URL"], ' + SMALL_POOL)
+    source = application(framework).replace('_URL"]', '_URL"], ' + SMALL_POOL)
     port = serve(apps, framework, source + TAKE_THE_CONNECTION[framework])
     assert [post(port, path)[0] for path in ("/seats/1/anna", "/take", "/seats/2/anna")] == [200, 200, 503]
 
@@ -183,7 +188,7 @@ def test_a_django_link_buys_nothing(apps):
 
 
 def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
-    source = examples("python-web.md", "FastAPI")[0].replace("max_waiting=5", "max_waiting=50")
+    source = application("FastAPI").replace("max_waiting=5", "max_waiting=50")
     port = serve_fastapi(apps, source.replace("wait=2", "wait=30") + COUNT_WAITERS)
     with ThreadPoolExecutor(50) as pool:
         with rival.lock("seat/12"):
@@ -194,7 +199,7 @@ def test_fastapi_serves_more_waiters_than_it_has_threads(apps, rival):
 
 @pytest.mark.parametrize("server", ["uvicorn", "--threads 8", "-k gevent"])
 def test_buyers_beyond_the_limit_get_423_while_the_others_wait(apps, rival, server):
-    source = examples("python-web.md", "FastAPI" if server == "uvicorn" else "Django")[0]
+    source = application("FastAPI" if server == "uvicorn" else "Django")
     source = source.replace("wait=2", "wait=60")
     port = serve_fastapi(apps, source) if server == "uvicorn" else serve_django(apps, server, source=source)
     with ThreadPoolExecutor(7) as pool:

@@ -17,7 +17,7 @@ STOCK = 10
 
 
 def test_the_guide_quotes_the_shop():
-    assert_quoted("docs/guides/prepare-for-a-sale.md", FASTAPI.cwd / "shop.py")
+    assert_quoted("docs/guides/sell/hot-item.md", FASTAPI.cwd / "shop.py")
 
 
 def buy(worker, buyers):

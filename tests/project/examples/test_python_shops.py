@@ -84,4 +84,4 @@ def test_the_rush_fails_if_each_buyer_locks_another_key(shop, tmp_path):
 
 
 def test_the_guide_quotes_the_django_shop():
-    assert_quoted("docs/guides/python-web.md", DJANGO.cwd / "shop/views.py")
+    assert_quoted("docs/guides/sell/django.md", DJANGO.cwd / "shop/views.py")
