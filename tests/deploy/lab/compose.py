@@ -36,7 +36,7 @@ class ComposeOperator(Operator):
 
     def replace_compromised_node(self):
         self.shell(f"docker compose stop node-2; {self.manager} node list")
-        self.follow("compose", "Replace a node")
+        self.follow("compose-maintenance", "Replace a node")
 
     @contextlib.contextmanager
     def without_third_node(self):

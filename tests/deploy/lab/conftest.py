@@ -16,10 +16,10 @@ collect_ignore = ["emulated", "kubernetes"]
 
 @pytest.fixture(scope="session")
 def installation(tmp_path_factory):
-    """Return the layers of a machine on which the working tree, or a commit, is installed as set-up.md says."""
+    """Return the layers of a machine on which the working tree, or a commit, is installed as install.md says."""
     folder = tmp_path_factory.mktemp("installed")
     require_kernel_support(folder)
-    commands, stacks = code_blocks("set-up", "Install the program", "sh")[0], {}
+    commands, stacks = code_blocks("install", "Install the program", "sh")[0], {}
 
     def install(commit=None):
         if commit not in stacks:

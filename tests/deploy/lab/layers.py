@@ -171,7 +171,7 @@ def image_python(commit=None):
 
 
 def host_python():
-    """Python where set-up.md installs it on Debian 12."""
+    """Python where install.md installs it on Debian 12."""
     python = python_version()
 
     def build(root):

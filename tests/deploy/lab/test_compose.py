@@ -1,4 +1,4 @@
-"""compose.md, with Compose and the pure Python image."""
+"""compose.md and compose-maintenance.md, with Compose and the pure Python image."""
 
 import json
 import re
@@ -63,7 +63,7 @@ def test_broken_image_stops_only_one_node_and_can_be_rolled_back(operator):
 def test_restart_and_rotation_lose_no_lock(operator):
     ids = [node["node_id"] for node in operator.healthy()["nodes"]]
     with operator.client():
-        operator.follow("compose", "Restart and reconfigure")
+        operator.follow("compose-maintenance", "Restart and reconfigure")
         operator.shell("docker compose stop node-3")
         hint = operator.try_shell("docker compose run --rm cli node start").stderr
         operator.shell(re.search(r"hint: .*`(.*)`", hint)[1])
@@ -106,7 +106,7 @@ def test_replacement_loses_no_lock(operator, running):
     with operator.client():
         if not running:
             operator.shell("docker compose stop node-2; rm -r ../../node-2/state/*")
-        assert_hints_fit(operator.follow("compose", "Replace a node"))
+        assert_hints_fit(operator.follow("compose-maintenance", "Replace a node"))
         containers = operator.containers()
         operator.shell(operator.shell("docker compose run --rm cli deploy compose").partition("Next:")[2])
         assert operator.containers() == containers
@@ -115,9 +115,9 @@ def test_replacement_loses_no_lock(operator, running):
 
 def test_resize_loses_no_lock(operator):
     with operator.client():
-        assert_hints_fit(operator.follow("compose", "Grow to five nodes"))
+        assert_hints_fit(operator.follow("compose-maintenance", "Grow to five nodes"))
         assert operator.healthy()["redundancy"] == 2
-        operator.follow("compose", "Shrink to three nodes")
+        operator.follow("compose-maintenance", "Shrink to three nodes")
         assert sorted(operator.containers()) == ["node-1", "node-2", "node-3"]
         assert operator.healthy()["redundancy"] == 1
 
@@ -134,7 +134,7 @@ def test_operator_forms_the_domain_after_all_containers_were_killed(operator):
     before = operator.healthy()
     operator.shell("docker compose --profile nodes kill; docker compose --profile nodes down")
     operator.shell("sed -i '/^auto_recover/s/true/false/' ../../node-?/node.toml")
-    operator.follow("compose", "After a reboot")
+    operator.follow("compose-maintenance", "After a reboot")
     assert operator.healthy()["domain"] != before["domain"]
 
 

@@ -1,4 +1,4 @@
-"""The upgrade of compose.md, and its rollback. It has its own file, because compiling the image takes many minutes."""
+"""The upgrade under Compose, and its rollback. It has its own file, because compiling the image takes many minutes."""
 
 import pytest
 
@@ -33,7 +33,7 @@ def test_upgrade_and_rollback_lose_no_lock(installation, tmp_path_factory, compi
         operator.shell("cd ticketing-cluster/deploy/compose")
         before = operator.healthy()
         with operator.client():
-            operator.follow("compose", "Upgrade", None if compiled else PURE_PYTHON)
+            operator.follow("compose-maintenance", "Upgrade", None if compiled else PURE_PYTHON)
             assert operator.versions() == {__version__}
             operator.shell("docker tag ticketing:local ticketing:new")
             for tag, version in (("released", LAST_VERSION), ("new", __version__)):

@@ -20,7 +20,7 @@ def balancer(cluster, apps, monkeypatch):
     haproxy = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
     if haproxy is None:
         missing("this test needs HAProxy (Debian: apt-get install haproxy)")
-    (config,) = examples("docs/operations/plan.md", "Load balancers", "haproxy")
+    (config,) = examples("docs/operations/load-balancer.md", "HAProxy", "haproxy")
     for number, node in enumerate(cluster["nodes"], 1):
         config = config.replace(f"10.0.0.{number}:5225", node["client"])
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -38,18 +38,18 @@ def assert_private(home: Path, copy: Path) -> None:
 
 def test_the_backup_is_private_and_restores_a_private_directory(home):
     key = (home / "ticketing-cluster/ca/ca.key").read_bytes()
-    for line in commands("set-up", "Back up the cluster directory") * 2:
+    for line in commands("cluster-directory", "Back up the cluster directory") * 2:
         shell(home, line.command)
     (archive,) = home.rglob("*.tgz")
     assert_private(home, archive)
-    (unpack,) = re.findall(r"`(tar .*?)`", section("set-up", LOST))
+    (unpack,) = re.findall(r"`(tar .*?)`", section("cluster-directory", LOST))
     shell(home, f"rm -r ticketing-cluster; {unpack}")
     assert (home / "ticketing-cluster/ca/ca.key").read_bytes() == key
     assert_private(home, home / "ticketing-cluster")
 
 
 def test_the_copies_from_the_hosts_are_private_before_the_rebuild(home):
-    prepare, fetch, *_ = commands("set-up", LOST)
+    prepare, fetch, *_ = commands("cluster-directory", LOST)
     ssh = "ssh() { tar -cC ../hosts --exclude=state node-1; }"
     shell(home, f"mv ticketing-cluster ../hosts; mkdir ticketing-cluster; {ssh}; {prepare.command}")
     shell(home, f"{ssh}; {fetch.command}")
@@ -58,7 +58,7 @@ def test_the_copies_from_the_hosts_are_private_before_the_rebuild(home):
 
 
 def test_a_teams_token_stays_private_if_kubernetes_refuses_the_secret(home):
-    (block,) = code_blocks("docs/reference/kubernetes.md", "Give a team its own token", "sh")
+    (block,) = code_blocks("kubernetes/credentials", "Give a team its own token", "sh")
     kubectl = 'kubectl() { [ "$1" = exec ] && "${@:4}"; }'
     shell(home, f"{kubectl}\n{block.replace('--prefix', '--files-only --prefix')}\ntrue")
     (copy,) = home.parent.glob("tmp.*/billing/client.toml")

@@ -1,4 +1,4 @@
-"""The round trip that docs/operations/plan.md says the default timing tolerates."""
+"""The round trip that docs/operations/place-the-nodes.md says the default timing tolerates."""
 
 from tests.server.node import fake_shell
 from ticketing.common.units import MS, SECOND

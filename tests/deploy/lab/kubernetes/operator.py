@@ -22,7 +22,7 @@ SMALL = "--set resources.requests.cpu=100m"
 CHANGE = f"helm upgrade ticketing {CHART} --reset-then-reuse-values"
 IN_ADMIN_POD = "kubectl exec deploy/ticketing-admin -- "
 ADMIN = f"{IN_ADMIN_POD}ticketing"
-REFERENCE = "docs/reference/kubernetes.md"
+MANIFESTS = "kubernetes/manifests"
 
 _ENTER = """
 mkdir -p ~/.kube
@@ -232,7 +232,7 @@ class KubernetesOperator(Operator):
 
     def _copy_team_secrets(self):
         """Each copy has its team's name, because it stays in this namespace."""
-        (block,) = code_blocks(REFERENCE, "Give a team its own token", "sh")
+        (block,) = code_blocks("kubernetes/credentials", "Give a team its own token", "sh")
         copy = block.partition("\n")[2].replace("ticketing-client --namespace billing", "billing")
         for team in self._teams:
             self.shell(copy.replace(IN_ADMIN_POD, self.at_directory).replace("billing", team))

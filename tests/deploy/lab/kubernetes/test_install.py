@@ -34,7 +34,7 @@ def test_two_releases_share_a_namespace(operator):
         # The client holds this key in the first release.
         operator.shell(f"{other} acquire held-0 --wait 5")
         operator.follow(
-            "kubernetes",
+            "kubernetes/uninstall",
             "Uninstall",
             {"uninstall ticketing": "uninstall other", "=ticketing": "=other-ticketing"},
         )
@@ -52,7 +52,7 @@ def test_lock_survives_when_all_pods_are_deleted(operator):
 
 
 def test_uninstall_and_what_the_next_install_does_with_the_remains(operator):
-    uninstall, delete = (line.command for line in commands("kubernetes", "Uninstall"))
+    uninstall, delete = (line.command for line in commands("kubernetes/uninstall", "Uninstall"))
     with operator.resuming():
         operator.shell(uninstall)
         operator.install_chart()
@@ -64,6 +64,6 @@ def test_uninstall_and_what_the_next_install_does_with_the_remains(operator):
     operator.shell(f"helm install ticketing {CHART} --set image=registry.example/ticketing:1 {SMALL}")
     operator.assert_waits_for_old_leases("seat")
 
-    operator.follow("kubernetes", "Uninstall")
+    operator.follow("kubernetes/uninstall", "Uninstall")
     operator.shell("kubectl delete pods client report --ignore-not-found")
     wait_for(lambda: not remains(operator), "nothing is left")

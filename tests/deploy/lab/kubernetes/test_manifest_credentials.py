@@ -3,15 +3,15 @@
 import pytest
 
 from tests.deploy.lab import credentials
-from tests.deploy.lab.kubernetes.operator import REFERENCE, ManifestOperator, own_namespace
+from tests.deploy.lab.kubernetes.operator import MANIFESTS, ManifestOperator, own_namespace
 from tests.deploy.lab.operator import UNHEALTHY
 
 
 @pytest.fixture(scope="module")
 def operator(lab):
     with own_namespace(lab, ManifestOperator) as operator:
-        operator.follow(REFERENCE, "Install")
-        operator.follow(REFERENCE, "Run commands")
+        operator.follow(MANIFESTS, "Install")
+        operator.follow(MANIFESTS, "Run commands")
         yield operator
 
 

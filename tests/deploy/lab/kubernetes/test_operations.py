@@ -1,4 +1,4 @@
-"""kubernetes.md: the procedures that change a release's members or credentials."""
+"""The procedures in docs/operations/kubernetes/ that change a release's members or credentials."""
 
 import json
 
@@ -29,7 +29,7 @@ def test_rotation_loses_no_lock_and_revokes_the_old_credentials(operator):
     operator.shell("kubectl exec deploy/ticketing-admin -- cp -r ticketing-cluster before")
     with operator.client():
         # The lab's kubelets refresh a mounted Secret every 10 s.
-        operator.follow("kubernetes", "Rotate credentials", {"sleep 120": "sleep 25"})
+        operator.follow("kubernetes/credentials", "Rotate credentials", {"sleep 120": "sleep 25"})
     assert certificate() != before
     for command in ("acquire key", "status"):
         assert operator.try_shell(f"{ADMIN} {command} --config before").returncode == REFUSED
@@ -82,7 +82,7 @@ def test_tidy_recovers_from_a_backup_with_only_revoked_tokens(operator):
 def test_node_with_a_lost_volume_rejoins(operator):
     before = operator.node_ids()
     with operator.client():
-        operator.follow("kubernetes", "Replace a lost volume")
+        operator.follow("kubernetes/workers", "Replace a lost volume")
         after = operator.node_ids()
     assert int(after.pop(1)) > int(before.pop(1))
     assert after == before
@@ -98,7 +98,7 @@ def test_resize_to_five_three_and_five_loses_no_lock(operator):
         ):
             # A new admin pod that still has nodes=5 must not undo the shrink.
             operator.follow(
-                "kubernetes", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {}
+                "kubernetes/resize", section, {"--yes": f"--yes && {RESTART_ADMIN}"} if nodes == 3 else {}
             )
             assert_size(operator, nodes)
     # The removed nodes had the same addresses as the new ones, which the operator must not be told to delete.

@@ -1,4 +1,4 @@
-"""kubernetes.md: everything that replaces the pods of a running release."""
+"""kubernetes/upgrade.md: everything that replaces the pods of a running release."""
 
 import contextlib
 
@@ -55,7 +55,7 @@ def test_last_release_upgrades_rolls_back_and_gets_its_id_under_load(lab):
         client, nodes = operator.get("secret ticketing-client")["data"], operator.node_ids()
         with operator.client("billing"):
             operator.follow(
-                "kubernetes", "Upgrade", {"--wait": "--set settings.history.enabled=false --wait"}
+                "kubernetes/upgrade", "Upgrade", {"--wait": "--set settings.history.enabled=false --wait"}
             )
             assert (operator.images(), operator.versions()) == ({"2"}, {__version__})
             assert operator.get("secret ticketing-client")["data"] == client
@@ -71,22 +71,22 @@ def test_last_release_upgrades_rolls_back_and_gets_its_id_under_load(lab):
             operator.shell("helm rollback ticketing 1 --wait")
             assert (operator.images(), operator.versions()) == ({"last"}, {LAST_VERSION})
 
-            operator.follow("kubernetes", "Upgrade")
+            operator.follow("kubernetes/upgrade", "Upgrade")
             pods = operator.pod_ids()
             assert operator.identity() == (2, None)
-            output = operator.follow("kubernetes", "Finish the upgrade")
+            output = operator.follow("UPGRADING.md", "Finish the upgrade with Helm")
             version, cluster_id = operator.identity()
             assert (version, f"the ID {cluster_id}" in output) == (3, True)
             assert (operator.pod_ids(), operator.node_ids()) == (pods, nodes)
 
-            operator.follow("kubernetes", "Change a setting")
+            operator.follow("kubernetes/upgrade", "Change a setting")
             operator.shell("kubectl delete pod --selector app.kubernetes.io/component=admin")
             operator.shell("kubectl rollout status deploy/ticketing-admin")
-            operator.follow("kubernetes", "Replace a lost volume")
+            operator.follow("kubernetes/workers", "Replace a lost volume")
             assert operator.identity() == (3, cluster_id)
             assert operator.get("secret ticketing-client")["data"] == client
 
-        operator.follow("kubernetes", "Give applications the cluster's ID")
+        operator.follow("UPGRADING.md", "Add the ID with Helm")
         assert cluster_id.encode() in operator.secret_file("client", "client.toml")
         operator.shell("helm test ticketing")
 
@@ -98,10 +98,10 @@ def test_new_release_has_an_id(operator):
 
 def test_upgrade_and_rollback_lose_no_lock(operator):
     with rollout(operator):
-        operator.follow("kubernetes", "Upgrade")
+        operator.follow("kubernetes/upgrade", "Upgrade")
     assert operator.images() == {"2"}
     with rollout(operator):
-        operator.follow("kubernetes", "Roll back")
+        operator.follow("kubernetes/upgrade", "Roll back")
     assert operator.images() == {"1"}
 
 
@@ -124,16 +124,16 @@ def test_broken_image_stops_the_rollout_at_one_pod(operator):
     before = operator.pod_ids()
     with operator.client():
         broken = {"ticketing:2 --wait": "ticketing:broken --wait --timeout 15s && exit 1 || true"}
-        assert "UPGRADE FAILED" in operator.follow("kubernetes", "Upgrade", broken)
+        assert "UPGRADE FAILED" in operator.follow("kubernetes/upgrade", "Upgrade", broken)
         wait_until_one_pod_crashes(operator, before)
-        operator.follow("kubernetes", "Roll back")
+        operator.follow("kubernetes/upgrade", "Roll back")
         assert (replaced(operator, before), operator.images()) == (["ticketing-node-3"], {"1"})
     operator.healthy()
 
 
 def test_changed_setting_restarts_the_pods(operator):
     with rollout(operator):
-        operator.follow("kubernetes", "Change a setting")
+        operator.follow("kubernetes/upgrade", "Change a setting")
     for number in (1, 2, 3):
         assert "sessions = 30000" in operator.shell(
             f"kubectl exec ticketing-node-{number} -- cat node-{number}.toml"
@@ -142,4 +142,4 @@ def test_changed_setting_restarts_the_pods(operator):
 
 def test_restart_loses_no_lock(operator):
     with rollout(operator):
-        operator.follow("kubernetes", "Restart")
+        operator.follow("kubernetes/upgrade", "Restart")

@@ -1,4 +1,4 @@
-"""kubernetes.md: drained and dead workers."""
+"""kubernetes/workers.md: drained and dead workers."""
 
 import contextlib
 import time
@@ -31,7 +31,7 @@ def test_drain_moves_the_leader_with_its_locks(operator, roles):
     leader, _ = roles
     worker, nodes = operator.workers()[leader], operator.node_ids()
     with operator.client():
-        operator.follow("kubernetes", "Drain a worker", {EXAMPLE: worker})
+        operator.follow("kubernetes/workers", "Drain a worker", {EXAMPLE: worker})
         operator.wait_for_pods()
     assert operator.workers()[leader] != worker
     assert operator.node_ids() == nodes
@@ -42,7 +42,7 @@ def test_leader_on_a_dead_worker_rejoins_elsewhere(operator, roles):
     worker = operator.workers()[leader]
     with operator.client():
         operator.machines[worker].power_off()
-        operator.follow("kubernetes", "Recover from a dead worker", {EXAMPLE: worker})
+        operator.follow("kubernetes/workers", "Recover from a dead worker", {EXAMPLE: worker})
         assert operator.workers()[leader] != worker
     assert operator.healthy()["redundancy"] == 1
 
@@ -50,14 +50,14 @@ def test_leader_on_a_dead_worker_rejoins_elsewhere(operator, roles):
 def test_drain_waits_while_another_worker_is_dead(operator, roles):
     leader, follower = roles
     workers = operator.workers()
-    drain = commands("kubernetes", "Drain a worker")[0].command.replace(EXAMPLE, workers[leader])
+    drain = commands("kubernetes/workers", "Drain a worker")[0].command.replace(EXAMPLE, workers[leader])
     with operator.client():
         operator.machines[workers[follower]].power_off()
         wait_for(lambda: not is_ready(operator.pods()[follower]), "Kubernetes notices the dead worker")
         assert "disruption budget" in operator.try_shell(f"{drain} --timeout 15s").stderr
         assert is_ready(operator.pods()[leader])
 
-        operator.follow("kubernetes", "Recover from a dead worker", {EXAMPLE: workers[follower]})
+        operator.follow("kubernetes/workers", "Recover from a dead worker", {EXAMPLE: workers[follower]})
         operator.shell(drain)
         operator.wait_for_pods()
     assert not {workers[leader], workers[follower]} & set(operator.workers().values())
@@ -87,7 +87,7 @@ def test_bad_value_during_a_drain_keeps_the_values_that_work(operator, roles, va
                 lambda: is_ready(operator.pods()["ticketing-node-3"]),
                 "it starts with the last valid settings",
             )
-        operator.follow("kubernetes", "Roll back")
+        operator.follow("kubernetes/upgrade", "Roll back")
     assert operator.healthy()["redundancy"] == 1
 
 
@@ -105,7 +105,7 @@ def test_node_resumes_after_a_reboot_during_a_stuck_rollout(operator, roles):
     operator.wait_for(lambda status: status["served"], "two nodes serve")
     assert operator.pod_ids()[rebooted] == uid
     operator.run(f"release reboot {token}")
-    operator.follow("kubernetes", "Roll back")
+    operator.follow("kubernetes/upgrade", "Roll back")
 
 
 def test_change_after_the_death_of_the_admin_pods_worker_stops_nothing(operator, roles):
@@ -156,7 +156,7 @@ def test_waiting_rollout_keeps_the_locks_through_a_second_deletion_and_a_reboot(
         with operator.pausing("ticketing-node-3"):
             # The new grace period has then passed. The node can save only because the kubelet keeps to the first.
             time.sleep(40)
-            operator.follow("kubernetes", "When a rollout waits")
+            operator.follow("kubernetes/upgrade", "When a rollout waits")
 
         operator.pod = "ticketing-node-3"
         with operator.pausing("ticketing-node-2"), shutdown(operator, "ticketing-node-2"):
