@@ -13,7 +13,18 @@ pytestmark = pytest.mark.process
 
 
 def test_examples_print_what_their_comments_show(apps):
-    sections = ("Take a lock", "Handle errors", "Elect a leader", "Shut down", "See who holds a key")
+    sections = (
+        "Take a lock",
+        "Lock a function",
+        "Choose the kind of lock",
+        "Hold a lock without a block",
+        "Control each request",
+        "Hand a lock to another process",
+        "Handle errors",
+        "Elect a leader",
+        "Shut down",
+        "See who holds a key",
+    )
     blocks = (block for title in sections for block in examples("clients/python/README.md", title))
     source = "\n".join(each for each in blocks if not each.startswith("# From examples/"))
     expected = re.findall(r"print\(.*  # (.*)", source)
