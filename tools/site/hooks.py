@@ -21,10 +21,15 @@ SEARCH_SOURCE = PROJECT / "tools/site/search.js"
 SEARCH = "assets/javascripts/search-options.js"
 OUTSIDE_RESOURCE = re.compile(r'<(?:script|link|img|iframe)\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]*)')
 SHOWN_AS_IS = (".md", ".svg", ".png")
-INCIDENT_PAGES = [
-    f"operations/{name}.md" for name in ("runbooks", "troubleshooting", "quorum-loss", "investigate-a-lock")
-]
-"""These rank first in a search, because the concepts and the design use the same words."""
+INCIDENT_PAGES = (
+    "operations/runbooks.md",
+    "operations/troubleshooting.md",
+    "operations/quorum-loss.md",
+    "operations/incidents/",
+    "operations/investigate-a-lock.md",
+    "operations/credentials/revoke-a-token.md",
+)
+"""These pages and folders rank first in a search, because the concepts and the design use the same words."""
 
 # In strict mode, a warning from this logger fails the build.
 log = logging.getLogger("mkdocs.hooks")
@@ -90,7 +95,7 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         return markdown
     if source.suffix != ".md":
         page.meta["search"] = {"exclude": True}
-    elif path in INCIDENT_PAGES:
+    elif path.startswith(INCIDENT_PAGES):
         page.meta["search"] = {"boost": 2}
 
     def relink(link: str) -> str:

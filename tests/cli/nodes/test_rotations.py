@@ -43,7 +43,7 @@ def revoke_until_shown(cluster, operator, key, files):
 def test_detached_nodes_work_with_logrotate(cluster, operator, tmp_path):
     if not (logrotate := shutil.which("logrotate") or shutil.which("/usr/sbin/logrotate")):
         missing("logrotate is not installed (Debian: apt-get install logrotate)")
-    (sample,) = examples("docs/reference/log-events.md", "Rotate the log", "text")
+    (sample,) = examples("docs/operations/monitoring.md", "Rotate the log", "text")
     logs, config = sorted(cluster.path.glob(f"*/{LOG}")), tmp_path / "logrotate.conf"
     config.touch(0o600)
     for way in ("create", "nocreate", "copytruncate"):

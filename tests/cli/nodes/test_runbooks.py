@@ -108,6 +108,6 @@ def test_recover_without_any_state(cluster):
         assert cluster.run("node", "start", number, "--detach", "--wait", "0")[0] == 7
     until_sync(lambda: "majority lost" in cluster.run("status")[1])
     highest = int(time.time() + 86_400) << 20  # Above what the wall clock would give.
-    follow(cluster, "quorum-loss", "If every `state/` directory is lost", HIGHEST=str(highest))
+    follow(cluster, "incidents/recover-by-hand", "If every `state/` directory is lost", HIGHEST=str(highest))
     follow(cluster, "quorum-loss", "End the wait early")
     assert int(cluster.ok("acquire", "key")) > highest

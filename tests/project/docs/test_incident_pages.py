@@ -35,6 +35,18 @@ def test_every_alert_links_to_a_runbook_with_its_severity_and_delay():
         assert f"### {name}\n\n**{rule['labels']['severity'].title()}, after {delay}.**" in runbooks
 
 
+def test_the_table_of_symptoms_lists_every_alert_once_beside_the_page_of_its_remedy():
+    runbooks = re.findall(r"^### (\w+)", section(RUNBOOKS, "Alert runbooks"), re.MULTILINE)
+    rows = re.findall(
+        r"^\| \[.*?\]\((.*?)\) \|(.*)", section("troubleshooting", "Find the remedy"), re.MULTILINE
+    )
+    listed = [(alert, path) for path, cells in rows for alert in re.findall(r"Ticketing\w+", cells)]
+    assert sorted(alert for alert, _ in listed) == sorted(runbooks)
+    # This alert has several causes, so its runbook links to the table of those.
+    listed.remove(("TicketingNoRedundancy", "incidents/node-down.md"))
+    assert [alert for alert, path in listed if f"]({path}" not in section(RUNBOOKS, alert)] == []
+
+
 def test_the_page_on_outages_has_every_state():
     table = section("quorum-loss", "Find the state").lower()
     states = {state.replace("_", " ") for state in ClusterState if state is not ClusterState.SERVING}

@@ -12,7 +12,7 @@ import pytest
 from tests.support.findings import CASES, LIMIT, NOW_MS, cluster, third_member, words
 from tests.support.runbook import section
 from tests.support.statuses import replies, voter
-from ticketing.cli.commands.status_page import status_page
+from ticketing.cli.commands.status_page import silence_page, status_page
 from ticketing.operate.api_client.health import cluster_health
 
 
@@ -106,8 +106,16 @@ def test_each_finding_on_a_terminal_is_quoted_in_its_entry():
             assert any(quotes(quotation, screen) for quotation in QUOTED[finding.code]), finding
 
 
-def test_status_prints_each_quoted_cause_of_a_low_redundancy():
+@pytest.mark.parametrize("title", ["Find the remedy", "Why the redundancy is low"])
+def test_status_prints_what_a_table_quotes(title):
     lines = [line for _, screen in reports() for line in screen]
-    causes = re.findall(r'"(.*?)"', section("troubleshooting", "Why the redundancy is low"))
-    assert causes
-    assert [quotation for quotation in causes if not quotes(quotation, lines)] == []
+    lines += map(words, silence_page(replies(None, None, None), ""))
+    quotations = re.findall(r'"(.*?)"', section("troubleshooting", title))
+    assert quotations
+    assert [quotation for quotation in quotations if not quotes(quotation, lines)] == []
+
+
+@pytest.mark.parametrize("title", ["`status` prints a warning", "`status` prints a note"])
+def test_each_entry_links_to_its_remedy(title):
+    found = section("troubleshooting", title).split("\n### ")[1:]
+    assert [entry for entry in found if "](" not in entry] == []
