@@ -27,7 +27,13 @@ from ticketing.testing import TemporaryNode
 
 pytestmark = pytest.mark.process
 ROOT = Path(__file__).parents[3]
-GUIDE = "".join((ROOT / "docs" / page).read_text() for page in ("guides/jobs.md", "reference/run.md"))
+PAGES = (
+    "guides/jobs/run-a-command.md",
+    "guides/jobs/cron.md",
+    "guides/jobs/missed-runs.md",
+    "reference/run.md",
+)
+GUIDE = "".join((ROOT / "docs" / page).read_text() for page in PAGES)
 BIN = str(Path(sys.executable).parent)
 
 
