@@ -12,9 +12,17 @@ from tests.support.terminal import process_on_terminal
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("name", ["set-up", "compose", "kubernetes/manifests", "monitoring"])
-def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, name):
-    page = section(name).replace("\\\n", "")
+@pytest.mark.parametrize(
+    ("name", "title"),
+    [
+        ("set-up", None),
+        ("compose", None),
+        ("kubernetes/manifests", None),
+        ("monitoring", "Set up Prometheus and Grafana"),
+    ],
+)
+def test_guide_commands_write_the_files_that_the_guide_uses(tmp_path, name, title):
+    page = section(name, title).replace("\\\n", "")
     steps = re.findall(
         r"^(?:ops)?\$ ticketing ((?:init|deploy) .*)\n((?:(?!ops\$|\$|```).*\n)*)", page, re.MULTILINE
     )
