@@ -38,14 +38,18 @@ _sources: dict[str, Path] = {}
 
 
 def on_config(config: MkDocsConfig) -> None:
-    sections = {
-        title: [{name: _site_path((DOCS / link).resolve())} for name, link in links.items()]
-        for title, links in pages.navigation((DOCS / "index.md").read_text("utf-8")).items()
-    }
-    sections["Reference"] += [{f"{reference.name} API": reference.first_page} for reference in _references()]
-    home = {"Home": "index.md"}
-    config.nav = [home, *({title: links} for title, links in sections.items())]
+    config.nav = [{"Home": "index.md"}, *_navigation(pages.menu(PROJECT))]
     config.extra_javascript.append(SEARCH)
+
+
+def _navigation(menu: pages.Menu) -> list[dict[str, object]]:
+    """Return a menu as MkDocs needs it. The generated API references follow the page that introduces them."""
+    items: list[dict[str, object]] = []
+    for title, entry in menu.items():
+        items.append({title: _site_path(entry) if isinstance(entry, Path) else _navigation(entry)})
+        if entry == DOCS / "reference/apis.md":
+            items += [{f"{reference.name} API": reference.first_page} for reference in _references()]
+    return items
 
 
 def _references() -> list[api.Reference]:

@@ -52,13 +52,32 @@ def linked_pages(page):
     return [target for target in targets if target.suffix == ".md"]
 
 
+def pages_of(entry):
+    return (
+        [page for each in entry.values() for page in pages_of(each)] if isinstance(entry, dict) else [entry]
+    )
+
+
 def test_the_menu_has_every_page_once():
-    sections = pages.navigation((DOCS / "index.md").read_text())
-    assert list(sections) == ["Start", "Use", "Run", "Repair", "Reference", "Design", "Benchmarks"]
-    listed = [(DOCS / link).resolve() for links in sections.values() for link in links.values()]
+    menu = pages.menu(PROJECT)
+    assert list(menu) == ["Start", "Concepts", "Build", "Operate", "Reference"]
+    listed = pages_of(menu)
     assert len(listed) == len(set(listed))
-    engineering = {*PROJECT.glob("design/*.md"), *PROJECT.glob("benchmarks/tables/*.md")}
+    engineering = {*PROJECT.glob("design/*.md"), *PROJECT.glob("benchmarks/**/*.md")}
     assert {*USER_PAGES, *engineering} - set(listed) == {DOCS / "index.md"}
+
+
+def test_the_menu_shows_the_groups_of_the_index():
+    menu = pages.menu(PROJECT)
+    groups = [title for section in menu.values() for title in section if isinstance(section[title], dict)]
+    assert groups == re.findall(r"^### (.*)", (DOCS / "index.md").read_text(), re.MULTILINE)
+    assert DOCS / "operations/kubernetes/resize.md" in menu["Operate"]["Kubernetes"].values()
+
+
+def test_the_index_describes_each_section_and_each_page():
+    index = (DOCS / "index.md").read_text()
+    assert re.findall(r"^## .*\n\n(?!This section is for )", index, re.MULTILINE) == []
+    assert re.findall(r"^- (?!\[.+\]\(\S+\):\s+\S).*", index, re.MULTILINE) == []
 
 
 def test_the_index_gives_each_reader_one_link():
