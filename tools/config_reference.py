@@ -60,7 +60,7 @@ has, and `ticketing status` reports the failed reload. So add a new token before
 
 ## Lookup
 
-[Choose a cluster](../operations/set-up.md#choose-a-cluster) says how a command finds the files.
+[Connect to a cluster](../guides/connect.md#which-cluster-does-a-command-use) says how a command finds the files.
 Flags override non-empty variables, which override `client.toml`. `-c` and `--dir` are other spellings of `--config`.
 In `init` and `node replace`, `--dir` names the directory to create instead.
 
@@ -76,7 +76,7 @@ In `init` and `node replace`, `--dir` names the directory to create instead.
 No flag takes a secret, because other users can read command lines.
 If flags and variables give the addresses, the token and the TLS mode, no `client.toml` is read.
 `XDG_CONFIG_HOME` defaults to `~/.config`. `TICKETING_KUBECTL` lets operator commands
-[reach pods through kubectl](kubernetes.md#run-commands).
+[reach pods through kubectl](../operations/kubernetes/manifests.md#run-commands).
 
 ## Values and limits
 
