@@ -55,7 +55,7 @@ def test_contexts_are_added_chosen_and_removed(ok, run_cli, tmp_path):
 def test_list_and_use_say_what_outranks_the_current_context(ok, run_cli, monkeypatch):
     ok("context", "add", "a", "one")
     assert run_cli("context", "use", "a")[2] == ""
-    assert "In force: the context a, because it is current." in run_cli("context", "list")[2]
+    assert "Commands use the context a, because it is current." in run_cli("context", "list")[2]
     monkeypatch.setenv("TICKETING_CONFIG", "t w o")
     for words in (("list",), ("use", "a")):
         err = run_cli("context", *words)[2]

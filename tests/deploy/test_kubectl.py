@@ -128,7 +128,7 @@ def test_publishing_refuses_the_secret_of_another_cluster(calls, tmp_path):
         ("kubectl", 0, "unreachable", (), 9, "the reason"),
         ("kubectl", 1, "unreachable", (), 9, "when the nodes answer"),
         ("kubectl", 0, "unauthorized", (), 9, survey.OUTDATED),
-        ("kubectl", 0, "unauthorized", ("--files-only",), 0, "can bring revoked ones back"),
+        ("kubectl", 0, "unauthorized", ("--files-only",), 0, "that can bring removed credentials back"),
         ("kubectl", 2, "unreachable", (), 0, ""),
         ("", 2, "unreachable", (), 0, ""),  # In a pod, the names resolve.
     ],

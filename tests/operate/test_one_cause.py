@@ -82,7 +82,7 @@ def test_members_that_answer_have_not_exited_although_they_refuse_each_other():
 
 def test_a_refused_connection_proves_no_exit():
     answers = replies(voter(1, down=[2, 3], membership=REFUSING), None, None)
-    assert "unless it is a firewall" in str(diagnose_replies(on_hosts(answers)).cause)
+    assert "may still be running, if a firewall" in str(diagnose_replies(on_hosts(answers)).cause)
     assert "firewall" in str(diagnose_replies(answers).cause)
 
 

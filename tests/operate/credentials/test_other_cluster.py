@@ -50,7 +50,7 @@ def test_every_command_refuses_the_other_clusters_hosts(hosts, staging):
         hosts.refuses(f"{command} --config staging", 9)
         assert f"another cluster, production ({id_in(hosts.root / 'admin.toml')})" in hosts.output, command
         assert "out of date" not in hosts.output
-        assert "revoked credentials back and remove" not in hosts.output
+        assert "removed credentials back and remove" not in hosts.output
         assert {path: path.read_bytes() for path in own} == own
 
 

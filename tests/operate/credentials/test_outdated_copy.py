@@ -339,7 +339,7 @@ def test_files_only_declares_the_credentials_and_says_so(without_ssh):
     hosts.copy_by_hand(miss(hosts, f"{REVOKE} --files-only"))
     with mock.patch("ticketing.operate.credentials.reload.call", side_effect=AssertionError):
         assert hosts.run("token add --name shop --files-only")["nodes"] == []
-    assert "can bring revoked ones back" in hosts.output
+    assert "that can bring removed credentials back" in hosts.output
     shutil.copytree(hosts.root / "node-1", hosts.directories["node-1"], dirs_exist_ok=True)
     hosts.load("node-1")
     assert names(hosts.newest()) == {"leaked", "shop"}

@@ -24,8 +24,8 @@ def add_id(
     """Add the cluster's ID to the client files.
 
     Writes cluster_id into client.toml and into the files of the named tokens. A program with such a file uses no node
-    of another cluster. The libraries and commands of 2.0 reject the key, so upgrade them first. The nodes' files do
-    not change, and the nodes need not run.
+    of another cluster. Older libraries and commands reject the key, so upgrade them first (see UPGRADING.md). The
+    nodes' files do not change, and the nodes need not run.
     """
     name_cluster(cluster := context.cluster.whole())
     cluster_id, files = set_client_id(cluster, present=not undo)

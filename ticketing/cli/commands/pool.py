@@ -97,8 +97,8 @@ def disable(
 ) -> Result:
     """Take a slot out of service.
 
-    A holder keeps the slot until it finishes, and nobody gets the slot afterwards. The command says whether the slot
-    is still held, and is safe to repeat until it is not.
+    A holder keeps the slot until it finishes, and nobody gets the slot afterwards. The command says whether a job
+    still holds the slot. You can repeat the command until the slot is free.
     """
     number, why = _slot(slot), parse_reason(reason, required=True)
     outcome, fields = apply(context, Change(Action.DISABLE, parse_key(name, None), why, slot=number))

@@ -14,7 +14,8 @@ With --weight, it finds all its slots in TICKETING_SLOTS, such as 0,1,5.
 
 Exits with CMD's code, or with 3 if the lock is held elsewhere, 11 if it was lost, and 124 after --max-time.
 With --once, a skip for another host's run exits with 0. If an earlier run has not ended, no host runs CMD, and the
-call that finds this out exits with 3. An outage is an error after half of the hold, and a paused key at once.
+call that finds this out exits with 3. In an outage, a call with --once fails after half of HOLD. If the key is paused,
+the call fails at once.
 """
 _EXAMPLE = example("ticketing run backup --wait 10m --max-time 1h -- ./backup.sh")
 

@@ -22,7 +22,7 @@ _RAISE_LIMIT = (
 )
 _COMPILE = (
     "install a C compiler, and install ticketing again with TICKETING_COMPILE=1; for a container, build the image"
-    " without COMPILE=0 (see docs/operations/set-up.md#use-the-compiled-build)"
+    " without COMPILE=0 (see docs/operations/compile.md)"
 )
 
 

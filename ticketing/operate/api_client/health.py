@@ -318,7 +318,10 @@ def _date_findings(leader: NodeStatus, *, allowed: bool) -> Iterator[Finding]:
     ahead = f"{ahead_s / 86_400:.0f} days" if ahead_s > 2 * 86_400 else f"{ahead_s / 60:.0f} minutes"
     problem = f"fencing tokens are dated {ahead} ahead of the clock of {leader.place}"
     if ahead_s > AHEAD_MAX_S and not allowed:
-        advice = "give clients allow_future_domain, and commands --allow-future-domain; `form` does not help"
+        advice = (
+            "check that node's clock; if it is right, set allow_future_domain in clients, and pass"
+            " --allow-future-domain to commands; `form` does not help"
+        )
         yield Finding("domain_refused", f"{problem}, so clients refuse the cluster", remedy=advice)
     else:
         advice = (
@@ -336,11 +339,7 @@ def _size_findings(leader: NodeStatus, statuses: Sequence[NodeStatus], listed: i
     }
     wrong = ", ".join(f"{source} lists {size}" for source, size in sizes.items() if size != voters)
     if voters and wrong:
-        remedy = (
-            "only "
-            + cmd.RESIZE
-            + " changes it, so run or finish that (see docs/operations/replace-a-node.md#resize)"
-        )
+        remedy = "only " + cmd.RESIZE + " changes it, so run or finish that (see docs/operations/resize.md)"
         yield Finding("size_mismatch", f"the number of voters is {voters}, but {wrong}", remedy=remedy)
 
 
@@ -470,7 +469,7 @@ def restart_remedy(keys: Sequence[str], site: Site) -> Prose:
     """Return how to apply changed settings that a reload does not apply."""
     if DOMAIN_SETTINGS.isdisjoint(keys):
         return RestartInTurn(site)
-    return "that takes a new domain, so " + StartNewDomain(site.platform)
+    return "only a new domain can apply that, so " + StartNewDomain(site.platform)
 
 
 def _process_findings(status: NodeStatus) -> Iterator[Finding]:

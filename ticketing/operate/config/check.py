@@ -175,7 +175,7 @@ def _check_agreement(checked: Checked, node: LoadedNode | None, nodes: list[Load
     if checked.kind == "admin" and not checked.problems:
         listed, size = len(read_admin_file(checked.file).nodes), len(first.settings.node.places)
         if listed != size:
-            page = "docs/operations/replace-a-node.md#resize"
+            page = "docs/operations/resize.md"
             message = f"lists {listed} nodes, but {first.file} lists {size}; see {page}"
             return checked._replace(problems=(Problem(checked.file, "nodes", message),))
     return checked

@@ -36,7 +36,10 @@ def newest(lists: Iterable[NodeList]) -> NodeList:
 def local_list(cluster: ClusterDirectory) -> NodeList:
     """Return the newest list in the node directories."""
     if not (nodes := cluster.all_nodes()):
-        hint = "run this in the cluster directory; if that is lost, see docs/operations/set-up.md"
+        hint = (
+            "run this in the cluster directory; if that is lost, see"
+            " docs/operations/cluster-directory.md#if-the-cluster-directory-is-lost"
+        )
         raise config_error("holds no node directory", file=cluster.root, hint=directory_hint(hint))
     return newest(node.settings.node.node_list for node in nodes)
 

@@ -42,9 +42,7 @@ def warnings_before(change: Change, facts: Facts, access: AdminAccess) -> Iterat
         now = f". These are connected now: {_names(unaware)}" if unaware else ""
         yield "applications cannot learn the nodes' addresses, because " + why + advice + now
     elif unaware:
-        problem = (
-            "these applications have not asked for the nodes' addresses, as a library before 3.0 does not"
-        )
+        problem = "these applications will not learn the new addresses, probably because they use a library before 3.0"
         yield f"{problem}: {_names(unaware)}{advice}"
     elif connected is None:
         yield (

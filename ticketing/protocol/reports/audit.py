@@ -87,6 +87,7 @@ _ROUTES = {
     "POST /v1/reload": "reload its settings",
     "POST /v1/form": "form a new domain",
     "POST /v1/disconnect": "disconnect clients",
+    "POST /v1/revocations": "revoke a token",
     "POST /v1/controls": "change a pool or a pause",
     "POST /v1/resize": "resize the cluster",
     "DELETE /v1/resize": "undo the resize",

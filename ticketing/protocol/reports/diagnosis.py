@@ -268,7 +268,7 @@ def _loss(lost: set[str], statuses: Sequence[NodeStatus], *, unproven: set[str])
     """Say who has lost the state. The `unproven` nodes only refuse connections, as a firewall can too."""
     cause = f"{_list(lost)} no longer hold the in-memory lock state"
     if unproven:
-        cause += f" (unless it is a firewall that refuses the connections to {_list(unproven)})"
+        cause += f" (but {_list(unproven)} may still be running, if a firewall refuses the connections)"
     for status in statuses:
         if status.place in lost and status.process.not_resumed:
             return (

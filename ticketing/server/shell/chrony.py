@@ -1,4 +1,4 @@
-"""Asks chrony whether this host's wall clock can be trusted; see docs/operations/troubleshooting.md#clocks.
+"""Asks chrony whether this host's wall clock can be trusted; see docs/operations/check-chrony.md.
 
 The check fails closed: a missing or unreadable report counts as unsynchronised. chrony keeps calling itself
 synchronised after it loses its sources, so the check also limits its error bound, which grows in that case.

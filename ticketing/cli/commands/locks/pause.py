@@ -38,7 +38,9 @@ def pause(
     key: Key = None,
     key_option: KeyOption = None,
     prefix: Prefix = None,
-    reason: Annotated[str, typer.Option(metavar="TEXT", help="Required. Callers are shown it.")] = "",
+    reason: Annotated[
+        str, typer.Option(metavar="TEXT", help="Required. Every caller of the key can read this reason.")
+    ] = "",
     length: Annotated[
         str | None, typer.Option("--for", metavar="DURATION", help="Resume after this time. Default: never.")
     ] = None,

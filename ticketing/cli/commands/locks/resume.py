@@ -27,8 +27,9 @@ def resume(
 ) -> Result:
     """End the pause of a key, a pool or a prefix.
 
-    Name it as you did when you paused it. The waiters are then served in their order. If a pause of a shorter prefix
-    still covers it, the command says so, and exits with 9. `ticketing status` lists the pauses.
+    Name the key or prefix exactly as you did when you paused it. The waiters are then served in their order. If
+    another paused prefix still covers the key, the command says so, and exits with 9. `ticketing status` lists the
+    pauses.
     """
     name, is_prefix = parse_key_or_prefix(key, key_option, prefix), prefix is not None
     outcome, fields = apply(context, Change(Action.RESUME, name, parse_reason(reason), is_prefix))
@@ -40,7 +41,7 @@ def resume(
             hint="to resume all of its keys, run " + resume_command(covering[0]),
         )
         return Result(fields, (), failure=failure)
-    verdict = f"{what} is granted again" if outcome.changed else f"{what} was not paused"
+    verdict = f"{what} is no longer paused" if outcome.changed else f"{what} was not paused"
     notes = [
         warning(f"{describe_pause(each)}; end that pause with " + resume_command(each))
         for each in outcome.pauses[:OTHERS_SHOWN]

@@ -137,7 +137,7 @@ def require_current(release: Release, root: Path) -> None:
         nodes = ClusterDirectory(copy).all_nodes()
         revision, stored_id = revision_of(nodes), id_of(nodes)
     hint = (
-        "restore it from a newer backup; to use it anyway, which can bring revoked credentials back, run "
+        "restore it from a newer backup; to use it anyway, which can bring removed credentials back, run "
         + release.kubectl("delete", "secret", f"{release.name}-nodes")
     )
     if (cluster_id := cluster_id_in(published)) not in ("", stored_id):

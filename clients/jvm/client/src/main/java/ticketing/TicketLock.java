@@ -15,8 +15,8 @@ import java.util.concurrent.locks.ReadWriteLock;
  * LEASE_LOST}. If the thread ends without unlocking, the lock stays held while the application
  * keeps a reference to this view or to its ticket. After that the broker lets the lease expire.
  *
- * <p>The view of a permit re-enters a ticket of at least its weight. Otherwise it asks for its
- * whole weight, beside the permits that the thread holds.
+ * <p>A thread re-enters a semaphore if it already holds a ticket with at least this lock's weight.
+ * Otherwise the thread asks for the whole weight, in addition to the permits that it holds.
  */
 public final class TicketLock implements Lock {
   record Pair(Lock readLock, Lock writeLock) implements ReadWriteLock {}
