@@ -205,3 +205,9 @@ def test_every_step_that_changes_tokens_raises_the_revision(make_hosts):
         (revision,) = {node.settings.node.token_revision for node in ClusterDirectory(hosts.root).nodes()}
         assert revision > revisions[-1], command
         revisions.append(revision)
+
+
+def test_a_standalone_node_has_no_peer_secret_to_rotate(make_hosts):
+    hosts = make_hosts("ssh", nodes=1)
+    hosts.refuses("token rotate --kind peer --yes", 2)
+    assert "a standalone node has no peer secret" in " ".join(hosts.output.split())

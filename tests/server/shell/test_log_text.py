@@ -59,6 +59,11 @@ def test_every_action_has_a_sentence(code):
             {"command": "POST /v1/leave", "id": "1f", "who": "kim at ::1", "action": AuditAction("command")},
             "kim at ::1 asked a to stop.",
         ),
+        (
+            "admin command",
+            {"command": "POST /v1/revocations", "who": "kim at ::1", "action": AuditAction("command")},
+            "kim at ::1 asked a to revoke a token.",
+        ),
     ],
 )
 def test_text_of_a_line(event, fields, expected):
