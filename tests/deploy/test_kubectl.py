@@ -152,11 +152,11 @@ def test_manifests_are_written_again_only_after_a_check_or_with_files_only(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(survey, "node_status", answer)
     directory, installed = init(tmp_path, pod_hosts()), False
-    assert "revoked" not in deploy("first")[1]
+    assert "credentials back" not in deploy("first")[1]
     installed = True
     monkeypatch.setenv(port_forward.KUBECTL, variable)
     found, errors = deploy("second", *options)
-    assert (found, message in errors, "revoked" in errors) == (code, True, bool(message)), errors
+    assert (found, message in errors, "credentials back" in errors) == (code, True, bool(message)), errors
     assert any("second" in file.read_text() for file in tmp_path.rglob("ticketing.yaml")) == (code == 0)
 
 
