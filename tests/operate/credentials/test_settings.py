@@ -52,7 +52,7 @@ def test_a_setting_reaches_every_host_and_can_be_removed(hosts):
     ],
 )
 def test_a_value_gets_the_type_of_its_key(hosts, key, text, value, restart):
-    result = hosts.run(f"config set {key} {text}")
+    result = hosts.run(f"config set {key} {text} --yes")
     assert (result["value"], bool(result["restart_needed"])) == (value, restart)
 
 
@@ -124,7 +124,7 @@ def test_local_nodes_that_have_never_run_have_no_history_to_ask_about(make_hosts
 @pytest.mark.parametrize("key", ["limits.keys", "history.max_mib", "cluster.delta_ms"])
 def test_unset_restores_the_file(hosts, key):
     before = (hosts.root / "node-1/node.toml").read_text()
-    hosts.run(f"config set {key} 700")
+    hosts.run(f"config set {key} 700 --yes")
     hosts.run(f"config unset {key} --yes")
     assert (hosts.root / "node-1/node.toml").read_text() == before
 
@@ -137,7 +137,7 @@ def test_unset_restores_the_file(hosts, key):
     ],
 )
 def test_the_next_step_is_a_command(hosts, key, command):
-    (step,) = change_setting(ClusterDirectory(hosts.root), key, "700", files_only=False, yes=False).next_steps
+    (step,) = change_setting(ClusterDirectory(hosts.root), key, "700", files_only=False, yes=True).next_steps
     assert step.command.words == command
 
 
@@ -177,25 +177,24 @@ def test_the_chart_keeps_its_settings(hosts, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("words", "cost"),
+    ("words", "costs"),
     [
-        (f"cluster.first_token {18_000_000_000 << 20}", "can never be lowered"),
-        ("node.stop_wait_s 120", "allow 155 s"),
-        ("node.resume_within_s 0", "discards all locks"),
-        ("history.enabled false", "deletes its history"),
-        ("history.max_mib 1", "deletes the history"),
-        ("raft.election_timeout_max_ms 8000", "can now take 8 s"),
-        ("raft.election_timeout_max_ms 2000", ""),
-        ("cluster.first_token 5", ""),
-        ("node.stop_wait_s 5", ""),
+        (f"cluster.first_token {18_000_000_000 << 20}", ["can discard all locks", "can never be lowered"]),
+        ("node.stop_wait_s 120", ["allow 155 s"]),
+        ("node.resume_within_s 0", ["discards all locks"]),
+        ("history.enabled false", ["deletes its history"]),
+        ("history.max_mib 1", ["deletes the history"]),
+        ("raft.election_timeout_max_ms 8000", ["can now take 8 s"]),
+        ("raft.election_timeout_max_ms 2000", []),
+        ("cluster.first_token 5", ["can discard all locks", "can never be lowered"]),
+        ("node.stop_wait_s 5", []),
     ],
 )
-def test_a_costly_change_warns_and_names_the_way_back(hosts, words, cost):
+def test_a_costly_change_warns_and_names_the_way_back(hosts, words, costs):
     key, text = words.split()
     warnings = change_setting(ClusterDirectory(hosts.root), key, text, files_only=False, yes=True).warnings
-    assert [cost in str(each) and f"config unset {key}" in str(each) for each in warnings] == [True] * bool(
-        cost
-    )
+    for cost, warning in zip(costs, map(str, warnings), strict=True):
+        assert (cost in warning, f"config unset {key}" in warning) == (True, True)
 
 
 @pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"], ids=["plain", "BOM"])

@@ -193,7 +193,7 @@ def test_the_first_node_to_resume_names_the_others():
         (lambda m: vars(m).update(wall_offset_ns=-100 * SECOND, rebooted=True), "age is unknown"),
         (lambda m: m.saved.pop(), "incomplete"),
         (lambda m: m.saved.insert(0, b"\x01"), "damaged"),
-        (lambda m: m.saved.insert(0, msgspec.msgpack.encode({"format": 3})), "newer version"),
+        (lambda m: m.saved.insert(0, msgspec.msgpack.encode({"format": 4})), "newer version"),
         (lambda m: change(m, resume_ns=0), "resume_within_s is 0"),
         (lambda m: change(m, delta_ns=SECOND), "delta_ms"),
         (lambda m: change(m, first_token_floor=1 << 60), "first_token"),
