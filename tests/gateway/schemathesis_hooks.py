@@ -3,6 +3,8 @@
 import requests
 import schemathesis
 
+WEIGHT_MAX = 1_000
+
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
@@ -11,6 +13,11 @@ def before_call(context, case, kwargs):
         wait = case.body.get("wait", 30)
         if type(wait) in (int, float) and 0 < wait <= 255:
             case.body["wait"] = 0.01
+    # The other hook sends each grant back whole, and the list of thousands of slots exceeds the limit on a body.
+    if case.path == "/v1/acquire" and isinstance(case.body, dict):
+        weight = case.body.get("weight")
+        if type(weight) is int and WEIGHT_MAX < weight <= 10_000:
+            case.body["weight"] = WEIGHT_MAX
 
 
 @schemathesis.hook
