@@ -9,11 +9,12 @@ deploy = threading.Thread(target=broker.drain_sync, args=[30])
 
 
 def send_reminders(_ticket, stop):
-    deploy.start()
     while True:
-        stop.wait(60)
         with broker.lock("order/17"):
             pass
+        deploy.start()
+        if stop.wait(60):  # A lock that the drain refuses is a failure: see the upgrade step.
+            return
 
 
 try:
