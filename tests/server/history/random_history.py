@@ -141,7 +141,8 @@ def answers(store, seed, count):
             "events"
         ]:  # These repeat the export, and the versions that we compare with lack them.
             event.pop("ended_ms", None), event.pop("outcome", None)
-        found.append({"search": repr(search), "body": body, "export": exported(store, search)})
+        label = repr(search[:7])  # Later releases have more fields.
+        found.append({"search": label, "body": body, "export": exported(store, search)})
     return json.loads(json.dumps(found), object_hook=without_waits)
 
 

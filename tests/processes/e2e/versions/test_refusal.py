@@ -90,7 +90,7 @@ async def test_a_refused_rollout_stops_at_one_node_and_rolls_back(make_cluster, 
 
 @pytest.mark.parametrize("commit", [RELEASES["1.10.0"]])
 async def test_the_library_of_a_refused_release_keeps_working(make_cluster, previous):
-    cluster = make_cluster(1)
+    cluster = make_cluster(1, options=["--no-client-id"])
     cluster.start()
     await cluster.leader()
     grants = await take_each_kind(cluster, previous)
