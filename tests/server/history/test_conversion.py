@@ -114,7 +114,7 @@ def disk(request, monkeypatch):
     """On a tight disk, the conversion also deletes rows from the old file."""
     if request.param == "tight":
         set_free(monkeypatch, TIGHT)
-        monkeypatch.setattr(store_module, "SIZE_MIN", 116_384)  # Empty tables take a page each.
+        monkeypatch.setattr(store_module, "SIZE_MIN", 124_576)  # Empty tables take a page each.
     return request.param
 
 
