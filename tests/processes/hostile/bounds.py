@@ -23,7 +23,9 @@ MEMORY = {
         "16 MiB of uncommitted entries and four full write buffers",
     ),
     "session: a flood on one key": Memory(32, "one round trip of deferred requests"),
-    "peer: invalid messages": Memory(16, "a frame of up to 4 MiB, raw and decoded"),
+    "peer: invalid messages": Memory(
+        24, "a frame of up to 4 MiB, raw and decoded, and the 8 MiB stack that a nested frame fills"
+    ),
     "waiting cases together": Memory(32, "three full admission pools and four full write buffers"),
 }
 
