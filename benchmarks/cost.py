@@ -67,7 +67,7 @@ async def add_controls(leader: NodeProcess, count: int) -> None:
     for number in range(count):
         name = f"stock/event-{2026 + number % 2}/item-{number:07d}"
         pool = {"action": "set", "key": f"{name}/pool", "limit": 8}
-        pause = {"action": "pause", "key": f"{name}/part/", "prefix": True}
+        pause = {"action": "pause", "key": f"{name}/part/", "prefix": True, "reason": "a benchmark"}
         for change in (pool, pause):
             await leader.admin_request("POST", "/v1/controls", change)
 
