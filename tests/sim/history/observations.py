@@ -105,6 +105,12 @@ class Hold:
         )
 
 
+def pauses(controls: Controls, key: bytes) -> bool:
+    """Return whether an operator's pause covers a key."""
+    name = key.decode(errors="replace")
+    return name in controls.keys or name.startswith(tuple(controls.prefixes))
+
+
 @dataclass
 class ControlPeriod:
     """A time in which some leader had these controls in force."""
@@ -179,11 +185,7 @@ class Observations:
 
     def may_be_paused(self, key: bytes, from_ns: int, to_ns: int) -> bool:
         """Return whether some leader had an operator's pause of this key at some time in an interval."""
-        name = key.decode(errors="replace")
-        return any(
-            name in controls.keys or name.startswith(tuple(controls.prefixes))
-            for controls in self._controls_between(from_ns, to_ns)
-        )
+        return any(pauses(controls, key) for controls in self._controls_between(from_ns, to_ns))
 
     def pool_limits(self, name: bytes, from_ns: int, to_ns: int) -> set[int | None]:
         """Return the limits that leaders had for a pool in an interval. None stands for a leader without the pool."""
