@@ -79,6 +79,32 @@ func TestEachSlotHasAMarkInTheOrderOfText(t *testing.T) {
 	}
 }
 
+// A scriptRecorder keeps the last script.
+type scriptRecorder struct {
+	runner
+	script string
+}
+
+func (r *scriptRecorder) exec(_ context.Context, script string) (int64, error) {
+	r.script = script
+	return 0, nil
+}
+
+// PostgreSQL's time to plan a statement grows with the square of its subqueries.
+func TestMoreSlotsNeedNoMoreSubqueries(t *testing.T) {
+	subqueries := func(keys ...string) int {
+		recorder := new(scriptRecorder)
+		m := postgresMarks{marks{runner: recorder, grant: permit{7}, keys: keys, token: 7}}
+		if _, err := m.advanceAndGuard(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return strings.Count(recorder.script, "SELECT")
+	}
+	if one, three := subqueries("key 0"), subqueries("key 0", "key 1", "key 2"); one == 0 || three != one {
+		t.Errorf("one slot has %d, and three slots have %d", one, three)
+	}
+}
+
 func TestAPermitThatMayLackSlotsIsRefused(t *testing.T) {
 	for _, g := range []Grant{permit{7}, weighted{permit{7}, nil}, weighted{permit{7}, []int{9, 10}}} {
 		if keys, err := markKeys(g); err == nil {

@@ -96,12 +96,13 @@ func (m postgresMarks) advanceAndGuard(ctx context.Context) (current int64, err 
 	literals := make([]string, len(m.keys))
 	for i, key := range m.keys {
 		// convert_from has the collation "C", with which a column of another collation cannot use its index. The default
-		// collation of a subquery's result yields to that of the column.
-		literals[i] = fmt.Sprintf(`(SELECT convert_from(decode('%x', 'hex'), 'UTF8') COLLATE "default")`, key)
+		// collation yields to that of the column once it has passed through VALUES or a subquery.
+		literals[i] = fmt.Sprintf(`convert_from(decode('%x', 'hex'), 'UTF8') COLLATE "default"`, key)
 	}
+	// A writer's keys get no subqueries, because PostgreSQL needs seconds to plan one for each slot of a large weight.
 	template := raiseMarks
 	if m.grant.Shared() {
-		template = joinReaders
+		template, literals[0] = joinReaders, "(SELECT "+literals[0]+")"
 	}
 	template = declareGuard + "; " + template + " WHERE token BETWEEN 0 AND {token}"
 	return m.exec(ctx, m.statement(template, fmt.Sprint(m.token), literals...))
