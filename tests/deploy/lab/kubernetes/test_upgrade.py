@@ -1,12 +1,15 @@
 """kubernetes/upgrade.md: everything that replaces the pods of a running release."""
 
 import contextlib
+import shlex
 
 from tests.deploy.lab import layers
 from tests.deploy.lab.kubernetes.operator import ADMIN, CHANGE, CHART, SMALL, is_ready, own_namespace
 from tests.deploy.lab.machines import wait_for
 from tests.support.releases import LAST_RELEASE, LAST_VERSION
 from ticketing import __version__
+
+DIGEST_OF_SOURCES = "find ticketing -name '*.py' | LC_ALL=C sort | xargs sha256sum | sha256sum"
 
 
 @contextlib.contextmanager
@@ -36,6 +39,15 @@ def replaced(operator, before):
     return [name for name, found in operator.pod_ids().items() if found != before[name]]
 
 
+def assert_runs(operator, checkout, tag, version):
+    """Every pod must have the checkout's sources. Between releases, the working tree has the last one's version."""
+    assert (operator.images(), operator.versions()) == ({tag}, {version})
+    wanted = operator.shell(f"(cd {checkout} && {DIGEST_OF_SOURCES})")
+    script = shlex.quote(f"cd /opt/ticketing/lib/python*/site-packages && {DIGEST_OF_SOURCES}")
+    for pod in (*operator.pods(), "deploy/ticketing-admin"):
+        assert wanted in operator.shell(f"kubectl exec {pod} -- sh -c {script}")
+
+
 def install_the_last_release(operator):
     operator.lab.load({"last": []}, LAST_RELEASE)
     layers.copy_source(operator.machine.path(f"{operator.home}/released"), LAST_RELEASE)
@@ -51,13 +63,14 @@ def test_last_release_upgrades_rolls_back_and_gets_its_id_under_load(lab):
     """This comes first, so that the other tests' release does not run beside it."""
     with own_namespace(lab) as operator:
         install_the_last_release(operator)
+        assert_runs(operator, "~/released", "last", LAST_VERSION)
         operator.client_image = "last"  # Its library rejects a file with an ID.
         client, nodes = operator.get("secret ticketing-client")["data"], operator.node_ids()
         with operator.client("billing"):
             operator.follow(
                 "kubernetes/upgrade", "Upgrade", {"--wait": "--set settings.history.enabled=false --wait"}
             )
-            assert (operator.images(), operator.versions()) == ({"2"}, {__version__})
+            assert_runs(operator, "~/ticketing", "2", __version__)
             assert operator.get("secret ticketing-client")["data"] == client
             assert operator.identity() == (2, None)
             settings = operator.secret_file("nodes", "node-1.toml")
@@ -69,9 +82,10 @@ def test_last_release_upgrades_rolls_back_and_gets_its_id_under_load(lab):
                 f"helm upgrade ticketing {CHART} --set image=registry.example/ticketing:2 {SMALL} --wait"
             )
             operator.shell("helm rollback ticketing 1 --wait")
-            assert (operator.images(), operator.versions()) == ({"last"}, {LAST_VERSION})
+            assert_runs(operator, "~/released", "last", LAST_VERSION)
 
             operator.follow("kubernetes/upgrade", "Upgrade")
+            assert_runs(operator, "~/ticketing", "2", __version__)
             pods = operator.pod_ids()
             assert operator.identity() == (2, None)
             output = operator.follow("UPGRADING.md", "Finish the upgrade with Helm")
