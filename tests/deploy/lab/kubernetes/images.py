@@ -34,7 +34,7 @@ _CONFIG = {
 _BASE = rf"""
 {_instruction("RUN")}
 python -m venv /opt/ticketing
-grep -vE '^(mypy|ast_serialize|librt)' /constraints.txt > /pins.txt
+grep -vE '^(mypy|ast_serialize)==' /constraints.txt > /pins.txt
 /opt/ticketing/bin/pip install --no-deps --requirement /pins.txt
 cd /
 parts=$(echo bin etc lib* node opt sbin tmp usr)
