@@ -7,6 +7,7 @@ from tests.server.raft.invariants import Witness
 from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.messages import (
     AppendEntries,
     AppendRefusal,
@@ -26,7 +27,6 @@ from ticketing.server.raft.types import (
     Base,
     Configuration,
     ConfigurationChange,
-    Entry,
     EntryKind,
     Member,
     RaftSettings,
@@ -36,6 +36,7 @@ from ticketing.server.raft.types import (
 A, B, C, D, E = (Member(number, 1000 + number) for number in range(1, 6))
 THREE = Configuration((A, B, C))
 FIVE = Configuration((A, B, C, D, E))
+OUTPUT_PARTS = [name for name in dir(Output) if not name.startswith("_")]
 
 
 def commands(*terms: int, age_us: int = 0) -> list[WireEntry]:
@@ -62,7 +63,7 @@ def output_of(raft: Raft, now_ns: int) -> Output:
     """Take the output, and check that it is empty if `has_output` said so."""
     expected = raft.has_output
     output = raft.take_output(now_ns)
-    assert expected or not any(getattr(output, part) for part in Output.__struct_fields__), (
+    assert expected or not any(getattr(output, part) for part in OUTPUT_PARTS), (
         "has_output was False, but there is output"
     )
     return output

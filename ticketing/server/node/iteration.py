@@ -6,6 +6,8 @@ and are replicated, committed entries are applied, and each session gets one wri
 Invariant: no response precedes the apply of its entry, and no apply precedes the commit.
 """
 
+from typing import Final
+
 from ticketing.common.native import mypyc_attr
 from ticketing.common.units import MS
 from ticketing.server.node.apply import Applier
@@ -20,11 +22,11 @@ from ticketing.server.node.state.local import LocalProcess, MemberState
 from ticketing.server.raft import messages as raft_messages
 from ticketing.server.raft.output import Output
 
-_RAFT = PeerKind.RAFT  # A module global is faster to look up than an enum member.
+_RAFT: Final = int(PeerKind.RAFT)
 
 STALL_NS = 150 * MS
 """A longer time between two clock readings means that the event loop stalled."""
-PASSES_MAX = 8
+PASSES_MAX: Final = 8
 """Rounds of propose, commit and apply in one flush. The rest waits for the next iteration."""
 
 

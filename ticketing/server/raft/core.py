@@ -5,7 +5,7 @@ result of `Raft.save`, taken after that member's last message.
 """
 
 import random
-from typing import assert_never
+from typing import Final, assert_never
 
 from ticketing.server.raft.election import Election, Role
 from ticketing.server.raft.follower import Follower
@@ -38,7 +38,7 @@ from ticketing.server.raft.types import (
 )
 from ticketing.server.raft.validation import check_message
 
-_COMMANDS = EntryKind.COMMANDS
+_COMMANDS: Final = EntryKind.COMMANDS
 
 COMPACTED_AT_ONCE = 10_000
 """The number of entries dropped per iteration, which takes a few milliseconds."""

@@ -1,6 +1,7 @@
 """Roles, election timers and voting (thesis 3.4, 4.2.3, 6.2, 9.6)."""
 
 from enum import Enum
+from typing import Final
 
 from ticketing.common.units import MS
 from ticketing.server.raft.leader import LeaderState
@@ -24,8 +25,8 @@ class Role(Enum):
     LEADER = "leader"
 
 
-_FOLLOWER = Role.FOLLOWER
-_LEADER = Role.LEADER
+_FOLLOWER: Final = Role.FOLLOWER
+_LEADER: Final = Role.LEADER
 
 CAMPAIGN_STAGGER_NS = 5 * MS
 """Long enough for a PreVote and a vote request between the zones of one region."""

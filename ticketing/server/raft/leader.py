@@ -1,6 +1,6 @@
 """State that exists only while this member is the leader."""
 
-from typing import Any
+from typing import Any, Final
 
 from ticketing.server.raft.barriers import Barriers
 from ticketing.server.raft.membership import ChangeRefused, leaving_joint, problem
@@ -11,7 +11,7 @@ from ticketing.server.raft.replication import Replication
 from ticketing.server.raft.transfer import Transfer
 from ticketing.server.raft.types import ConfigurationChange, EntryKind, Member
 
-_CONFIGURATION = EntryKind.CONFIGURATION
+_CONFIGURATION: Final = EntryKind.CONFIGURATION
 
 
 class LeaderState:

@@ -8,10 +8,11 @@ log when the leader changes.
 
 from bisect import bisect_left, bisect_right
 from operator import attrgetter
+from typing import Final
 
-from ticketing.server.raft.types import Entry
+from ticketing.server.raft.entry import Entry
 
-ENTRY_OVERHEAD = 192
+ENTRY_OVERHEAD: Final = 192
 """Roughly CPython's memory per entry, counted so that byte limits also limit memory."""
 
 _term_of = attrgetter("term")

@@ -2,11 +2,15 @@
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
+from typing import Final
 
 from ticketing.server.raft.types import Configuration, Member
 
-EVERYTHING = 1 << 62
-"""Greater than any index, round or time. An empty voter set imposes no limit."""
+EVERYTHING: Final = (1 << 62) - 1
+"""Greater than any index, round or time. An empty voter set imposes no limit.
+
+It is the greatest integer that compiled code keeps in a machine word.
+"""
 
 
 class Vote(Enum):

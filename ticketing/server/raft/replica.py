@@ -1,10 +1,11 @@
 """The state of every role: term, vote, log and commit index (thesis, figure 3.1)."""
 
 import random
-from typing import Any
+from typing import Any, Final
 
 from ticketing.common.units import RATE_PER_MILLE
 from ticketing.server.raft.configurations import Configurations
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.log import Log
 from ticketing.server.raft.membership import check_configuration
 from ticketing.server.raft.messages import (
@@ -16,11 +17,11 @@ from ticketing.server.raft.messages import (
     WireEntry,
     decode_change,
 )
-from ticketing.server.raft.types import Base, Entry, EntryKind, Member, RaftSettings, SavedEntry, SavedLog
+from ticketing.server.raft.types import Base, EntryKind, Member, RaftSettings, SavedEntry, SavedLog
 
-_CONFIGURATION = EntryKind.CONFIGURATION
+_CONFIGURATION: Final = EntryKind.CONFIGURATION
 
-APPLY_SLICE_BYTES = 64 * 1024
+APPLY_SLICE_BYTES: Final = 64 * 1024
 """A new leader can commit megabytes at once, so committed entries are output in slices of this size."""
 
 

@@ -9,7 +9,7 @@ no uncommitted entry is delayed for more than `fallback_ns`, and no round is del
 """
 
 from collections import deque
-from operator import attrgetter
+from typing import Final
 
 from ticketing.common.units import MS
 from ticketing.server.raft.messages import AppendEntries, AppendRefusal, AppendReply
@@ -18,14 +18,13 @@ from ticketing.server.raft.quorum import EVERYTHING, reached, reached_by_both
 from ticketing.server.raft.replica import Replica
 from ticketing.server.raft.types import Base, Member
 
-MARK_EVERY_NS = 25 * MS
+MARK_EVERY_NS: Final = 25 * MS
 MARKS_MAX = 64
 """Keeps round start times for at least 1.6 s. A member that acknowledges only older rounds counts as silent."""
 
-_match_of = attrgetter("match")
-_PROBE = Flow.PROBE
-_REPLICATE = Flow.REPLICATE
-_SNAPSHOT = Flow.SNAPSHOT
+_PROBE: Final = Flow.PROBE
+_REPLICATE: Final = Flow.REPLICATE
+_SNAPSHOT: Final = Flow.SNAPSHOT
 
 
 class Replication:
@@ -124,7 +123,7 @@ class Replication:
         """Return the highest index that a quorum has. A rolled-back member counts as having none."""
         self.own.match = self._replica.log.last_index
         if not self._outgoing:
-            return reached(list(map(_match_of, self._voters)))
+            return reached([p.match for p in self._voters])
         return reached_by_both([p.match for p in self._voters], [p.match for p in self._outgoing])
 
     def majority_round(self) -> int:

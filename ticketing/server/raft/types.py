@@ -1,11 +1,12 @@
 """Raft's value types: members, entries, configurations and settings."""
 
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from ticketing.common.units import MS
+from ticketing.server.raft.entry import Entry as Entry
 
 MIB = 1 << 20
 
@@ -33,25 +34,6 @@ class EntryKind(IntEnum):
     """The node's commands, opaque to Raft."""
     CONFIGURATION = 2
     """An encoded `ConfigurationChange`, which takes effect when appended."""
-
-
-class Entry(msgspec.Struct, eq=False, gc=False):
-    """A log entry, with two local fields that are not replicated.
-
-    `stamp_ns` is this node's elapsed time at receipt, minus 0.998 of the age that the entry arrived with. `decoded`
-    is the proposer's object for `data`, which saves the leader a decode. In a CONFIGURATION entry it is the
-    `ConfigurationChange` on every node.
-    """
-
-    index: int
-    term: int
-    kind: int
-    data: bytes
-    stamp_ns: int
-    decoded: Any = None
-
-    def __repr__(self) -> str:
-        return f"Entry({self.index}, term={self.term}, kind={self.kind}, {len(self.data)} bytes)"
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):

@@ -4,6 +4,8 @@ Raft does not tolerate Byzantine members, and these checks do not change that. T
 impossible message closes its sender's link, instead of breaking an invariant and crashing this process too.
 """
 
+from typing import Final
+
 from ticketing.server.raft.membership import check_configuration
 from ticketing.server.raft.messages import (
     AppendEntries,
@@ -13,6 +15,7 @@ from ticketing.server.raft.messages import (
     PreVoteAnswer,
     WireEntry,
 )
+from ticketing.server.raft.quorum import EVERYTHING
 from ticketing.server.raft.replica import Replica
 from ticketing.server.raft.replication import Replication
 from ticketing.server.raft.types import Base, InvalidMessageError
@@ -23,7 +26,7 @@ TERMS_AHEAD_MAX = 1 << 32
 Without a limit, one message could push every member to the highest encodable term and prevent all further
 elections.
 """
-NUMBER_MAX = 1 << 62
+NUMBER_MAX: Final = EVERYTHING
 """The limit for indexes and rounds, which leaves room to encode their successors."""
 
 

@@ -76,8 +76,8 @@ MUTANTS = (
     Mutant(
         "batched-voters-not-counted",
         "ticketing/server/raft/replication.py",
-        "list(map(_match_of, self._voters))",
-        "[EVERYTHING if p.batched else p.match for p in self._voters]",
+        "reached([p.match for p in self._voters])",
+        "reached([EVERYTHING if p.batched else p.match for p in self._voters])",
         "a batched voter counts as having every entry",
         "a majority has what is committed",
         strict=True,

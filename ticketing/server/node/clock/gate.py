@@ -13,7 +13,7 @@ A `recheck` fetches those samples sooner. It never counts a peer.
 """
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ticketing.common.units import MS, NEVER_NS, SECOND
 from ticketing.server.node.clock.messages import ClockProbe, ClockReply
@@ -35,7 +35,7 @@ PEERS_MAX = 32
 STEP_MIN_NS = 1 * MS
 """The smallest jump of our wall clock between iterations that counts as a step."""
 
-_READ_TOGETHER_TRIES = 10_000
+_READ_TOGETHER_TRIES: Final = 10_000
 """At least a second of attempts. A machine that is interrupted in every one cannot tell the time."""
 SOURCE_PENDING = "chrony: no response yet"
 """The source's detail until its first verdict."""

@@ -8,7 +8,7 @@ receive time. The midpoint of that interval is the estimate, and half its width 
 """
 
 from collections import deque
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ticketing.common.units import MS, SECOND
 from ticketing.server.node.clock.messages import ClockReply
@@ -27,7 +27,7 @@ DRIFT_PPB = 1_000_000
 DISAGREEMENT_MAX_NS = 1 * MS
 """A sample is discarded if either side's wall and elapsed clocks diverged by more than this during it."""
 
-READING_ERROR_NS = 100_000
+READING_ERROR_NS: Final = 100_000
 """Bounds both the error of an elapsed reading and its distance from the paired wall reading.
 
 One allowance covers both because they have opposite signs. An elapsed reading can only lag, since suspend time is

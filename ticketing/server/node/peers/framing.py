@@ -20,6 +20,7 @@ HEADER: Final = struct.Struct(">IB")
 """The combined length of kind and payload, then the kind."""
 
 _HEADER_BYTES: Final = HEADER.size
+_pack_header: Final = HEADER.pack
 _unpack_header: Final = HEADER.unpack_from
 
 
@@ -48,9 +49,9 @@ class PeerKind(IntEnum):
     REVOKED = 20
 
 
-def encode_frame(kind: int, *payload: bytes) -> bytes:
-    """Return one frame, copying each payload part once."""
-    return b"".join((HEADER.pack(sum(map(len, payload)) + 1, kind), *payload))
+def encode_frame(kind: int, payload: bytes = b"", rest: bytes = b"") -> bytes:
+    """Return one frame. Its payload may come in two parts, so that the caller need not join them."""
+    return _pack_header(1 + len(payload) + len(rest), kind) + payload + rest
 
 
 class FrameDecoder:

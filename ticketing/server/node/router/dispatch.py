@@ -1,7 +1,7 @@
 """Pass each peer frame to the handler of its kind."""
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -15,7 +15,7 @@ from ticketing.server.node.shell import Link, Shell
 from ticketing.server.raft.replica import UnsupportedEntryError
 from ticketing.server.raft.types import InvalidMessageError
 
-_RAFT = PeerKind.RAFT
+_RAFT: Final = int(PeerKind.RAFT)
 
 
 class PeerFrame(NamedTuple):

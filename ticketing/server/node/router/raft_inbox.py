@@ -1,5 +1,7 @@
 """Pass Raft messages from the members of this domain to Raft."""
 
+from typing import Final
+
 from ticketing.server.node.bootstrap.driver import BootstrapDriver
 from ticketing.server.node.iteration import Iteration
 from ticketing.server.node.leader.transitions import Leadership
@@ -13,7 +15,7 @@ from ticketing.server.raft import messages as raft_messages
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.types import Member
 
-DOMAIN_TAG_BYTES = 8
+DOMAIN_TAG_BYTES: Final = 8
 
 
 class RaftInbox:
