@@ -85,6 +85,16 @@ def test_the_last_entries_of_a_burst_reach_every_member():
     assert sent(driver.wait(DEFAULTS.fallback_ns)) == {C: 1}
 
 
+def test_a_lone_entry_has_the_whole_fallback_time_to_commit():
+    driver = busy_leader(B, C)
+    driver.propose(b"x")
+    driver.acknowledge(B)
+    driver.wait(DEFAULTS.fallback_ns - MS)
+    driver.propose(b"y")
+    assert driver.wait(DEFAULTS.fallback_ns - 1) == []
+    assert sent(driver.wait(1)) == {C: 2}
+
+
 def test_an_entry_after_a_quiet_interval_goes_to_every_member():
     driver = busy_leader(B, C)
     driver.wait(DEFAULTS.batch_ns)

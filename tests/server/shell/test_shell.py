@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -64,6 +65,24 @@ def test_the_timer_follows_the_newest_deadline(on_loop: Run, tmp_path: Path) -> 
                 shell._flush()
             ticked_ns = await node.next("tick")
             assert 55 * MS <= ticked_ns - begun_ns < 30_000 * MS
+
+    on_loop(scenario())
+
+
+def test_a_postponed_deadline_does_not_wake_the_node(
+    on_loop: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        async with scripted_server(tmp_path) as server:
+            shell, node = server.shell, server.node
+            await node.next("flush")  # The start has requested this one.
+            for ahead_ms in (20, 60_000):
+                node.deadline_ns = shell.elapsed_ns() + ahead_ms * MS
+                shell._flush()
+            asked = Mock(return_value=node.deadline_ns)
+            monkeypatch.setattr(node, "next_deadline_ns", asked)
+            await asyncio.sleep(0.06)
+            asked.assert_not_called()
 
     on_loop(scenario())
 

@@ -302,9 +302,15 @@ class Replication:
         for progress in self._voters + self._outgoing:
             progress.batched = progress.match < index
         if self.batch_due_ns != EVERYTHING:
-            log = self._replica.log
-            oldest_ns = now_ns if index == log.last_index else log.entries(index + 1, index + 1)[0].stamp_ns
-            self.batch_due_ns = max(self.batch_due_ns, oldest_ns + self._replica.settings.fallback_ns)
+            self._postpone_fallback(index, now_ns)
+
+    def _postpone_fallback(self, committed: int, now_ns: int) -> None:
+        """Count the fallback from the oldest uncommitted entry, or from now if there is none."""
+        log = self._replica.log
+        oldest_ns = (
+            now_ns if committed == log.last_index else log.entries(committed + 1, committed + 1)[0].stamp_ns
+        )
+        self.batch_due_ns = max(self.batch_due_ns, oldest_ns + self._replica.settings.fallback_ns)
 
     def release_batch(self, now_ns: int) -> None:
         """Make the next `send` bring every member up to date."""
@@ -355,6 +361,8 @@ class Replication:
                         ):
                             progress.delayed_through = log.last_index
                             self.batch_due_ns = min(self.batch_due_ns, now_ns + settings.fallback_ns)
+                            if self._replica.commit_index + 1 == log.last_index:
+                                self._postpone_fallback(log.last_index - 1, now_ns)
                             continue
                     self._send_pipelined(progress, now_ns)
                     # A member with a full window gets here in every call, and must not use up the batch.

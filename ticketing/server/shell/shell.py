@@ -121,7 +121,8 @@ class AsyncioShell:
 
     def _arm(self) -> None:
         due_ns = self._node.next_deadline_ns()
-        if due_ns < self._timer_ns:
+        # Every commit postpones the fallback deadline. Moving the timer is cheaper than being woken for nothing.
+        if due_ns < self._timer_ns or (due_ns - self._timer_ns >= MS and self._timer is not None):
             if self._timer is not None:
                 self._timer.cancel()
             # Round up to uvloop's resolution of 1 ms, or the timer would fire early and again.
@@ -132,7 +133,7 @@ class AsyncioShell:
     def _due(self) -> None:
         self._timer = None
         if self._node.next_deadline_ns() > self._timer_ns:
-            # Every commit postpones the fallback deadline. Following it here is cheaper than an iteration.
+            # `_arm` ignores a postponement of less than 1 ms. Following it here is cheaper than an iteration.
             self._timer_ns = NEVER_NS
             self._arm()
             return
