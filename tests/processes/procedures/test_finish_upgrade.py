@@ -96,6 +96,17 @@ async def test_an_unfinished_cluster_of_the_last_release_needs_the_command_for_w
     assert await cluster_versions(third) == (3, 3)
 
 
+async def test_a_node_keeps_its_id_when_it_starts_from_an_older_file(make_cluster):
+    cluster = make_cluster(1)
+    cluster.start()
+    own = (await wait_status(node := await cluster.leader()))["cluster_id"]
+    as_if_upgraded(cluster.folder)
+    await restart(node, PROJECT)
+    assert (await wait_status(node))["cluster_id"] == own
+    done = await command(cluster, "finish-upgrade --yes")
+    assert (done.status, own in node.config.read_text()) == (0, True), done
+
+
 async def test_a_copy_that_got_another_id_is_refused_until_it_has_the_nodes_id(make_cluster, tmp_path):
     cluster = make_cluster(1)
     cluster.start()

@@ -24,10 +24,14 @@ def refusal(folder: Path, own: str, offered: str) -> str:
     )
 
 
-def check(folder: Path, offered: str) -> None:
-    """Raise `StateError` if this `state/` has served a cluster with another ID. Blocks on the disk."""
-    if problem := refusal(folder, _recorded(folder), offered):
+def at_start(folder: Path, offered: str) -> str:
+    """Return the ID with which a node starts. As in a reload, a file without an ID leaves the node's ID as it is.
+
+    Raises `StateError` if this `state/` has served a cluster with another ID. Blocks on the disk.
+    """
+    if problem := refusal(folder, recorded := _recorded(folder), offered):
         raise StateError(problem, configuration=True)
+    return offered or recorded
 
 
 def record(folder: Path, cluster_id: str, log: Log) -> None:
