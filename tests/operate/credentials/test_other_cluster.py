@@ -108,6 +108,7 @@ def test_pull_without_an_id_does_not_choose_between_two_clusters(hosts):
 def test_a_host_without_an_id_is_not_foreign(hosts):
     shutil.copytree(hosts.root, "finished")
     remove_id(hosts.root)
+    hosts.copy_by_hand()
     hosts.run("config push")
     hosts.run("config pull --yes --config finished")
     assert id_in(hosts.root.parent / "finished/admin.toml") == ""

@@ -139,3 +139,35 @@ def test_no_hint_offers_to_keep_a_revoked_token(hosts):
     assert "keep it" not in hosts.output
     hosts.run(f"token remove {hosts.leaked} --yes")
     assert not hosts.newest().named
+
+
+@pytest.fixture
+def full(hosts, monkeypatch):
+    """The files list as many fingerprints as they may."""
+    monkeypatch.setattr("ticketing.operate.config.credentials.revoked_files.LISTED_MAX", 1)
+    shutil.copytree(hosts.root, "old")
+    hosts.run("token add --name team")
+    hosts.run("token remove leaked --yes")
+    return hosts
+
+
+@pytest.mark.parametrize("which", ["", "--kind admin", "team"])
+def test_a_full_list_stops_the_end_of_a_rotation(full, which):
+    full.run(f"token rotate {which}")
+    full.refuses(f"token rotate {which} --finish --yes", 2)
+    assert "clear-the-revocations.md" in full.output
+
+
+@pytest.mark.parametrize("option", ["", "--files-only"])
+def test_a_full_list_stops_a_removal_that_no_node_stores(full, option):
+    full.refuses(f"token remove team --yes {option}", 2)
+    assert "clear-the-revocations.md" in full.output
+
+
+@pytest.mark.parametrize("command", ["config push --force", "config pull --yes"])
+def test_two_lists_that_do_not_fit_together_leave_the_hosts_list_and_a_warning(full, command):
+    for file in (full.root.parent / "old").glob("node-*/node.toml"):
+        set_values(file, {"secrets.revoked": ["0" * 12]})
+    full.run(f"{command} --dir old")
+    assert "clear-the-revocations.md" in full.output
+    assert lists(full.directories.values()) == [{full.leaked}] * 3

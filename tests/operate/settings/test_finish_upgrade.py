@@ -156,10 +156,31 @@ def test_an_older_copy_of_the_directory_cannot_undo_it(site, tmp_path):
     assert site.told(f"config pull --yes --config {pulled}")[0] == 0
     assert load_node(pulled / "node-2").settings.node.cluster_version == 3
 
-    assert site.told(f"config push --force --config {old}")[0] == 0
+
+@pytest.mark.parametrize("command", ["config push --force", "node replace --node 2 --host d --yes --no-wait"])
+def test_an_older_copy_sends_no_files_until_it_is_finished_too(site, tmp_path, command):
+    old = shutil.copytree(site.root, tmp_path / "old")
+    assert site.told(FINISH)[0] == 0
+    before = files(site)
+    code, said = site.told(command, f"--config {old}")
+    assert (code, "finish-upgrade --files-only" in said, files(site)) == (9, True, before)
+    assert site.told(f"finish-upgrade --files-only --config {old}")[0] == 0
+    assert site.told(command, f"--config {old}")[0] == 0
+    on_hosts = [load_node(file).settings.node for file in site.remote.rglob("node.toml")]
+    assert {(each.cluster_version, each.cluster_id) for each in on_hosts} == {(3, *ids(site))}
+
+
+def test_the_command_repairs_older_files_that_were_copied_by_hand(site):
+    before = files(site)
+    assert site.told(FINISH)[0] == 0
+    first = ids(site)
+    for file, content in before.items():
+        file.write_bytes(content)
+    for host in site.running():
+        host.reload()
     assert versions(site) == [(3, 1)] * 3
     assert "lacks cluster version 3" in doctor_says(site)[0]
-    assert (site.told(f"finish-upgrade --config {old}")[0], versions(site)) == (0, FINISHED)
+    assert (site.told("finish-upgrade")[0], versions(site), ids(site)) == (0, FINISHED, first)
 
 
 @pytest.mark.parametrize("finished", [False, True])

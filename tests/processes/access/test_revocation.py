@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import json
+import re
 import shutil
 
 import pytest
@@ -12,7 +14,7 @@ from tests.support.raw_http import request
 from tests.support.waiting import eventually
 from tests.support.wire import SessionClosedError
 from ticketing.common.inputs.reader import read_toml
-from ticketing.operate.config.credentials.revoked_files import listed_by
+from ticketing.operate.config.credentials.revoked_files import LISTED_MAX, listed_by
 from ticketing.operate.config.directory.cluster import ClusterDirectory
 from ticketing.operate.config.load import load_node
 from ticketing.operate.deploy.kubernetes import CHART_VALUES
@@ -193,6 +195,33 @@ async def test_tidy_recovers_from_a_backup_with_only_revoked_tokens(
         assert token_in(root, "admin") in load_node(node.folder).settings.admin_tokens
     assert not await accepts(cluster.nodes[0], revoked[0])
     assert "revoked" not in await command(root, "token list")
+
+
+async def test_a_full_list_has_two_ways_on(started, accepts):
+    """Follows docs/operations/credentials/clear-the-revocations.md, at the real bound."""
+    cluster = await started("token add --name team", nodes=1)
+    root, (node,) = cluster.folder, cluster.nodes
+    filler = [f"{number:012x}" for number in range(LISTED_MAX)]
+    text = node.config.read_text()
+    node.config.write_text(text.replace("[secrets]\n", f"[secrets]\nrevoked = {json.dumps(filler)}\n"))
+    old = token_in(root, "client")
+    said = await command(root, "token rotate --yes", 2)
+    assert (f"no room for {fingerprint(old)}" in said, await accepts(node, old)) == (True, True)
+
+    said = await command(root, f"token remove {fingerprint(old)} --yes")
+    assert ("10,001 secrets are revoked" in said, await accepts(node, old)) == (True, False)
+    assert (old in node.config.read_text(), ClusterDirectory(root).operations.rotations) == (False, {})
+
+    await command(root, "token tidy")
+    node.terminate()
+    await node.ended(60)
+    (node.folder / "state/revoked.json").unlink()
+    node.config.write_text(re.sub(r"(?m)^revoked = .*\n", "", node.config.read_text()))
+    cluster.start()
+    await cluster.wait_healthy()
+    leaked = exported_secret(root, "team")
+    assert "clear-the-revocations" not in await command(root, "token rotate team --yes")
+    assert listed_by(ClusterDirectory(root).nodes()) == {fingerprint(leaked)}
 
 
 async def test_an_unfinished_upgrade_writes_nothing_new_and_needs_every_node(started):

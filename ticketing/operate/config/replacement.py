@@ -26,7 +26,7 @@ from ticketing.common.inputs.layout import (
 from ticketing.common.inputs.problems import config_error
 from ticketing.common.paths import exists, is_dir, is_file, is_symlink
 from ticketing.operate.config.credentials.certificate_names import NameChange
-from ticketing.operate.config.credentials.revoked_files import listed_by, revoking
+from ticketing.operate.config.credentials.revoked_files import keeping, listed_by
 from ticketing.operate.config.credentials.secret_files import KINDS, secrets_of, set_secrets
 from ticketing.operate.config.directory import gitignore
 from ticketing.operate.config.directory.cluster import ClusterDirectory
@@ -157,7 +157,7 @@ def copy_secrets(cluster: ClusterDirectory, source: LoadedNode, target: Path) ->
     for kind in ("peer", "client", "admin"):
         cluster.commit(set_secrets(load_node(target), kind, secrets_of(source, kind)))
     cluster.commit({target / TOKENS_FILE: tokens_content(source.file)})
-    cluster.commit(revoking([load_node(target)], listed_by([source])))
+    cluster.commit(keeping([load_node(target)], listed_by([source])))
     if (revision := read_revision(read_text(source.file)))[0]:
         cluster.commit({target / NODE_FILE: with_revision(read_text(target / NODE_FILE), *revision).encode()})
 

@@ -137,7 +137,7 @@ def remove(
         with changing(cluster, files_only=False) as rollout:
             remover = removals.Remover(rollout, yes=True, shows_closed=shows_closed)
             removals.note(rollout, removal, finished=confirmed)
-            changed = removals.drop(cluster, removal)
+            changed = removals.drop(rollout, removal)
             if not confirmed:
                 return remover.deliver(removal, changed), True
             running.statuses = rollout.survey.statuses or running.statuses

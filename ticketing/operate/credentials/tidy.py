@@ -45,7 +45,7 @@ def tidy(cluster: ClusterDirectory) -> Result:
         dropped = []
         for name in [node.name for node in cluster.nodes()]:
             for _, leftover in list(leftovers(cluster.nodes(name)[0], revoked)):
-                removal.drop(cluster, leftover)
+                removal.drop(change, leftover)
                 dropped.append(leftover)
         outcome = change.deliver("revoked tokens tidied", withdraws=True)
     lines: list[Prose] = [f"Removed the revoked {each.subject} from the files." for each in dropped]

@@ -154,6 +154,10 @@ def test_a_full_set_refuses_a_request_and_confirms_nothing_more(cluster, monkeyp
     with pytest.raises(CannotError) as refusal:
         revoke(cluster.leader, "team")
     assert refusal.value.reason == "full"
+    assert not any(machine.logged("too many revoked secrets") for machine in cluster.machines)
+    for secret in ("team", "kept"):
+        push(cluster.machines, {"listed_revoked": (fingerprint(secret),)})
+    assert [machine.logged("too many revoked secrets") for machine in cluster.machines] == [1] * 3
 
 
 def test_an_unfinished_upgrade_has_no_set_and_a_stored_set_finishes_it():

@@ -3,7 +3,9 @@
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
+from ticketing.common.advice import cmd
 from ticketing.common.inputs.files import read_bytes
+from ticketing.common.inputs.problems import config_error
 from ticketing.common.inputs.values import parse_token, token_spellings
 from ticketing.operate.config.credentials.secret_files import by_fingerprint
 from ticketing.operate.config.directory.journal import Changes
@@ -16,6 +18,7 @@ from ticketing.protocol.reports.revocations import fingerprint, is_fingerprint
 
 LISTED_MAX = 10_000
 """The files of five nodes then still fit into one Kubernetes Secret."""
+_MAKE_ROOM = "to make room, see docs/operations/credentials/clear-the-revocations.md"
 
 
 def listed_by(nodes: Iterable[LoadedNode]) -> set[str]:
@@ -29,21 +32,26 @@ def listed_in(content: bytes) -> list[str]:
     return [each for each in found if is_fingerprint(each)] if isinstance(found, list) else []
 
 
-def with_revoked(content: bytes, fingerprints: Iterable[str], path: Path) -> bytes:
-    """Return a `node.toml` that also lists these. A file that 2.0 must still read stays as it is."""
+def with_revoked(
+    content: bytes, fingerprints: Iterable[str], path: Path, *, first: Sequence[str] = ()
+) -> bytes:
+    """Return a `node.toml` that also lists as many of these as fit. A file that 2.0 must still read stays as it is.
+
+    If not all fit, those in `first` push out the others. The caller then reports the `overflow`.
+    """
     text, present = content.decode("utf-8-sig"), listed_in(content)
-    if len(present) >= LISTED_MAX:
-        return content  # The nodes still store every fingerprint.
-    new = sorted(set(fingerprints) - set(present))
-    if not new or not takes_keys(text):
+    wanted = [*present, *sorted({*fingerprints, *first} - set(present))]
+    if len(wanted) > LISTED_MAX:
+        wanted = list(dict.fromkeys([*first, *wanted]))[: max(LISTED_MAX, len(present))]
+    if set(wanted) == set(present) or not takes_keys(text):
         return content
-    return edited_text(text, {"secrets.revoked": [*present, *new][:LISTED_MAX]}, path).encode()
+    return edited_text(text, {"secrets.revoked": wanted}, path).encode()
 
 
-def revoking(
+def keeping(
     nodes: Sequence[LoadedNode], fingerprints: Collection[str], changes: Changes | None = None
 ) -> Changes:
-    """Return `changes`, extended so that the same commit lists these fingerprints in every `node.toml`."""
+    """Return `changes`, extended so that every `node.toml` lists as many of these earlier revocations as fit."""
     changes = dict(changes or {})
     for node in nodes:
         if not listed_by([node]).issuperset(fingerprints):
@@ -51,6 +59,39 @@ def revoking(
             if (after := with_revoked(before, fingerprints, node.file)) != before:
                 changes[node.file] = after
     return changes
+
+
+def revoking(
+    nodes: Sequence[LoadedNode], fingerprints: Collection[str], changes: Changes | None = None
+) -> Changes:
+    """Like `keeping`, for a revocation that reaches the nodes only through the files.
+
+    Raises:
+        ConfigError: A file has no room, so nothing would keep the secret from coming back.
+
+    """
+    for node in nodes:
+        listed = listed_by([node])
+        if (new := set(fingerprints) - listed) and len(listed) + len(new) > LISTED_MAX:
+            raise config_error(
+                f"lists {len(listed):,} revoked secrets and has no room for {', '.join(sorted(new))}, so that secret"
+                " was not removed from the files",
+                file=node.file,
+                hint="running nodes hold more, so pass the secret's fingerprint to "
+                + cmd.TOKEN_REMOVE
+                + f", without --files-only; {_MAKE_ROOM}",
+            )
+    return keeping(nodes, fingerprints, changes)
+
+
+def overflow(fingerprints: Collection[str]) -> str:
+    """Return a warning if `node.toml` cannot list all of these, and otherwise an empty string."""
+    if len(fingerprints) <= LISTED_MAX:
+        return ""
+    return (
+        f"{len(fingerprints):,} secrets are revoked, but node.toml lists at most {LISTED_MAX:,}, so old files can"
+        f" bring back each of the others unless a node has it in state/; {_MAKE_ROOM}"
+    )
 
 
 def is_among(secret: str, fingerprints: Collection[str]) -> bool:

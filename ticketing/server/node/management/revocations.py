@@ -29,6 +29,7 @@ from ticketing.server.node.state_files import REVOKED, RevokedFile
 CONFIRM_NS = 2 * SECOND
 """How long a request waits for the disks. This is less than a command waits for the response."""
 REQUESTS_MAX = 64
+_PAGE = "docs/operations/credentials/clear-the-revocations.md"
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):
@@ -65,6 +66,7 @@ class Revocations:
         self._begin_iteration = begin
         self._stored = tokens.revoked.fingerprints
         self._writing = False
+        self._said_full = False
         self._requests: list[_Request] = []
 
     @property
@@ -72,9 +74,14 @@ class Revocations:
         """The whole set."""
         return self._tokens.revoked.fingerprints
 
-    def learn(self, fingerprints: Iterable[str], source: str) -> None:
+    def learn(self, fingerprints: Collection[str], source: str) -> None:
         """Refuse these secrets from now on. `source` tells the log where they came from."""
-        if not (new := self._tokens.revoke(fingerprints)):
+        new = self._tokens.revoke(fingerprints)
+        if not (self._said_full or self.fingerprints.issuperset(fingerprints)):
+            self._said_full = True  # Once, because a peer repeats its question with every tick.
+            message = f"This node cannot store further revoked secrets, so old files can bring them back. See {_PAGE}."
+            self._shell.log("error", "too many revoked secrets", message=message, source=source)
+        if not new:
             return
         self._announce(Report(tuple(new)))
         self._store()
@@ -145,7 +152,9 @@ class Revocations:
             message = "revoking through the nodes needs a finished upgrade; run `ticketing finish-upgrade`"
             raise CannotError("no_revocation", message, reason="unfinished_upgrade")
         if len(self.fingerprints.union(fingerprints)) > REVOKED_MAX:
-            message = f"this node has {REVOKED_MAX} revoked secrets; remove the token from every node's files"
+            message = (
+                f"this node cannot store more than {REVOKED_MAX:,} revoked secrets; to make room, see {_PAGE}"
+            )
             raise CannotError("no_revocation", message, reason="full")
         if len(self._requests) >= REQUESTS_MAX:
             message = "too many revocations are waiting for the disks; retry in a moment"
