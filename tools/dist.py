@@ -6,6 +6,7 @@ Each package is built from a copy of its sources, so that the results of earlier
 import argparse
 import hashlib
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -21,6 +22,9 @@ from ticketing import __version__
 
 SBOM = f"ticketing-{__version__}.cdx.json"
 UV = (sys.executable, "-m", "uv")
+UV_BUILD = (*UV, "build", "--no-create-gitignore", "--python", sys.executable)
+COMPILED_WHEEL = "ticketing_server-*-cp3*.whl"
+"""A pattern, because the name depends on the machine that builds the wheel."""
 CHECKSUMS = "SHA256SUMS"
 MAVEN_MODULES = ("client", "junit", "opentelemetry", "shedlock", "shedlock-default", "spring")
 
@@ -50,7 +54,7 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> str:
 
 def build_python_distribution(project: Path, dist: Path) -> None:
     """Build a source distribution, and a pure wheel from that. Raise `BuildError` on a warning."""
-    command = (*UV, "build", "--no-create-gitignore", "--python", sys.executable, "--out-dir", dist)
+    command = (*UV_BUILD, "--out-dir", dist)
     # setuptools announces deprecations as Python warnings, and logs its other warnings.
     output = run(
         *command, cwd=project, PYTHONWARNINGS="default", PYTHONDONTWRITEBYTECODE="", TICKETING_COMPILE="0"
@@ -63,6 +67,21 @@ def python(work: Path, dist: Path) -> None:
     copy_sources(work, "clients/python")
     for project in (work, work / "clients/python"):
         build_python_distribution(project, dist)
+
+
+def compiled(work: Path, dist: Path) -> None:
+    """Build the server's compiled wheel, for this machine's Python and platform."""
+    libc, version = platform.libc_ver()
+    # With this tag, an installer refuses a host whose glibc may be too old to load the modules.
+    tag = f"manylinux_{'_'.join(version.split('.')[:2])}_{platform.machine()}"
+    options = [f"--config-setting=--build-option=--plat-name={tag}"] if libc == "glibc" else []
+    # This takes the path of a user's `pip install`, which falls back to pure Python, so the result needs a check.
+    output = run(*UV_BUILD, "--out-dir", "built", *options, cwd=copy_sources(work), TICKETING_COMPILE="")
+    if (wheel := next((work / "built").glob(COMPILED_WHEEL), None)) is None:
+        raise BuildError(
+            f"{output}\nthe node was not compiled; see docs/operations/compile.md for what that needs"
+        )
+    shutil.move(wheel, dist)
 
 
 def rust(work: Path, dist: Path) -> None:
@@ -113,7 +132,7 @@ def chart(work: Path, dist: Path) -> None:
 
 
 BUILDERS: dict[str, Callable[[Path, Path], None]] = {
-    builder.__name__: builder for builder in (jvm, python, typescript, rust, go, chart)
+    builder.__name__: builder for builder in (compiled, jvm, python, typescript, rust, go, chart)
 }
 """Each takes a directory to work in, and the directory for the finished packages."""
 
@@ -140,7 +159,8 @@ def write_sbom(work: Path, dist: Path) -> None:
             copy = scanned / file.relative_to(work)
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(file, copy)
-    if wheels := sorted(dist.glob("*.whl")):
+    # The compiled wheel is the same distribution as the server's pure one, with the same dependencies.
+    if wheels := sorted(dist.glob("*-none-any.whl")):
         target = ("--python", sys.executable, "--target", scanned / "python")
         run(*UV, "pip", "install", *target, *wheels, cwd=work)
         # These files record the path of each wheel on this machine.

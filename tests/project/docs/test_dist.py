@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.new_user import PROJECT
-from tests.support.packages import run
+from tests.support.packages import registries, run
 from tools import version
-from tools.dist import CHECKSUMS, SBOM
+from tools.dist import CHECKSUMS, SBOM, BuildError, compiled
 
 
 def test_every_manifest_and_sample_has_the_version():
@@ -35,7 +35,16 @@ def test_the_checksums_cover_the_files_that_the_manual_lists(release):
     listed = re.findall(
         r"`(ticketing\S+\.(?:whl|gz|tgz|crate|json))`", (PROJECT / "docs/packages.md").read_text()
     )
-    assert set(checked) == set(listed) == {file.name for file in release.iterdir()} - {CHECKSUMS}
+    assert set(checked) == {file.name for file in release.iterdir()} - {CHECKSUMS}
+    assert {re.sub(r"(?<=-cp315-cp315-).+(?=\.whl)", "PLATFORM", name) for name in checked} == set(listed)
+
+
+@pytest.mark.slow
+def test_a_wheel_that_was_not_compiled_fails_the_build(tmp_path, monkeypatch):
+    monkeypatch.setenv("CC", "/absent/cc")
+    with registries(), pytest.raises(BuildError, match=r"(?s)/absent/cc is not installed.*was not compiled"):
+        compiled(tmp_path / "work", tmp_path)
+    assert list(tmp_path.glob("*.whl")) == []
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """The README and the getting-started page run unedited, for an ordinary user, from an installed wheel.
 
-`make test-bounds` runs these tests with TESTS_LOWEST_BOUNDS set.
+`make test-bounds` runs these tests with TESTS_LOWEST_BOUNDS set. With TESTS_DIST, they install the release's compiled
+wheel, which was built as `pip install .` builds it, so that CI compiles the node only once.
 """
 
 import os
@@ -23,6 +24,7 @@ from tests.support.new_user import (
     public_python,
 )
 from ticketing.server.shell.state_dir import running_pid
+from tools.dist import COMPILED_WHEEL
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
@@ -38,7 +40,11 @@ def installed():
             bounds = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
             (user.home / "lowest.txt").write_text("\n".join(bounds).replace(">=", "=="))
             user.environment["PIP_CONSTRAINT"] = str(user.home / "lowest.txt")
-        user.install(INSTALL)
+        script = INSTALL
+        if release := os.environ.get("TESTS_DIST"):
+            (wheel,) = Path(release).glob(COMPILED_WHEEL)
+            script = INSTALL.replace("pip install .", f"pip install {shutil.copy(wheel, user.home)}")
+        user.install(script)
         yield user
 
 
@@ -53,6 +59,7 @@ def user(installed):
     shutil.rmtree(installed.home / "ticketing-cluster", ignore_errors=True)
 
 
+@pytest.mark.package
 def test_the_readme(user):
     follow_the_readme(user.type)
 
@@ -61,8 +68,9 @@ def test_getting_started(user):
     follow_getting_started(user.type)
 
 
+@pytest.mark.package
 def test_the_install_is_compiled_and_refuses_another_versions_sources(user):
-    if not shutil.which("gcc", path=user.environment["PATH"]):
+    if "TESTS_DIST" not in os.environ and not shutil.which("gcc", path=user.environment["PATH"]):
         missing("this test needs gcc")
     assert "(compiled)" in user.type("ticketing --version")
     (source,) = user.home.glob(".venvs/ticketing/lib/*/site-packages/ticketing/server/locks/codec.py")
