@@ -259,6 +259,20 @@ def test_log_follows_the_cause_but_not_a_countdown(namespace, monkeypatch):
     assert [line.partition(": ")[2] for line in lines] == ["recovers in 9 s.", "needs an operator."]
 
 
+@pytest.mark.parametrize("code", ["unauthorized", "tls"])
+def test_log_does_not_call_nodes_stopped_that_refuse_a_restored_directory(namespace, monkeypatch, code):
+    def refusals(access):
+        return [Reply(name, address, None, AdminError(code, "refused")) for name, address in access.nodes]
+
+    lines = []
+    namespace.start_pod()
+    monkeypatch.setattr(admin_pod, "say", lines.append)
+    monkeypatch.setattr(admin_pod, "fetch_statuses", refusals)
+    namespace.run_once()
+    (line,) = lines
+    assert str(line).startswith("The cluster's state is unknown, because this pod cannot authenticate")
+
+
 @pytest.mark.parametrize("read", ["pods", "node_set", "unbound_claims"])
 def test_refused_read_is_logged_once_and_stops_no_other_repair(namespace, monkeypatch, read):
     def refuse(*_):
