@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.client_steps import acquiring, dispatcher_of, failure, two_nodes
 from tests.support.fake_server import run_pending
+from tests.support.frames import encode_granted_waited, encode_released
 from tests.support.waiting import soon
 from ticketing.client import TicketError
 from ticketing.client.calls.acquire import retry_pause_ns
@@ -248,10 +249,10 @@ async def test_silent_session_closes_after_ten_seconds(new_server, new_broker, c
         b"?\n",
         b"G" + bytes(20) + b"key\n",
         frames.encode_timeout(1 << 63 | 5, b"key"),
-        frames.encode_released(12345, b"key"),
+        encode_released(12345, b"key"),
         frames.encode_extended(12345, b"key"),
         frames.encode_not_held(1 << 63 | 5, b"key"),
-        frames.encode_granted_waited(5, 1 << 63 | 5, 0, b"key"),
+        encode_granted_waited(5, 1 << 63 | 5, 0, b"key"),
     ],
 )
 async def test_malformed_or_unmatched_response_closes_the_session(new_server, new_broker, answer):
@@ -270,7 +271,7 @@ async def test_response_with_the_wrong_key_is_malformed(new_server, new_broker):
     broker = new_broker(server)
     call = asyncio.ensure_future(acquiring(broker))
     request = await server.next(frames.Q)
-    request.session.send(frames.encode_granted_waited(5, request.ident, 0, b"other"))
+    request.session.send(encode_granted_waited(5, request.ident, 0, b"other"))
     assert (await failure(call)).kind == "indeterminate"
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.client_steps import dispatcher_of, failure, held, two_nodes
 from tests.support.fake_server import run_pending
+from tests.support.frames import encode_released
 from tests.support.lock_table import FakeLockTable
 from tests.support.waiting import soon
 from ticketing.client.net.health import Health
@@ -65,7 +66,7 @@ def test_doubt(events, in_doubt):
         "look": health.looked,
         "timeout": health.attempt_timed_out,
         "keep-alive": lambda now: health.heard(now, frames.KEEPALIVE),
-        "reply": lambda now: health.heard(now, frames.encode_released(7, b"key")),
+        "reply": lambda now: health.heard(now, encode_released(7, b"key")),
     }
     for seconds, event in map(str.split, events.split(", ")):
         actions[event](int(float(seconds) * SECOND))

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.frames import TupleDecoder, encode_granted_waited, encode_released
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.fields import KEY_LINE_MAX, OWNER_TOP_BIT, TOKEN_LIMIT, key_problem
-from ticketing.server.node.request_decoder import RequestDecoder
 
 Encode = Callable[[int, int, int, bytes], bytes]
 
@@ -49,12 +49,12 @@ def replies(key: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
     address = st.integers(1, 65535).map(lambda port: f"node-1.example.org:{port}")
     return st.one_of(
         st.builds(frames.encode_granted, tokens, owners, key),
-        st.builds(frames.encode_granted_waited, tokens, owners, st.integers(0, 2**32 - 1), key),
+        st.builds(encode_granted_waited, tokens, owners, st.integers(0, 2**32 - 1), key),
         st.builds(frames.encode_timeout, owners, key),
         st.builds(frames.encode_busy, owners, key),
         st.builds(frames.encode_queue_full, owners, key),
         st.builds(frames.encode_not_leading, owners, key),
-        st.builds(frames.encode_released, owners, key),
+        st.builds(encode_released, owners, key),
         st.builds(frames.encode_not_held, owners, key),
         st.builds(frames.encode_extended, tokens, key),
         st.builds(frames.encode_leader, address),
@@ -69,7 +69,7 @@ client_bytes = st.lists(st.one_of(requests(good_keys), requests(keys), noise), m
 server_bytes = st.lists(st.one_of(replies(good_keys), replies(keys), noise), max_size=6).map(b"".join)
 cuts = st.lists(st.integers(1, 40), max_size=30)
 
-Decoder = type[RequestDecoder] | type[ReplyDecoder]
+Decoder = type[TupleDecoder] | type[ReplyDecoder]
 
 
 def decode(
@@ -104,9 +104,9 @@ def cut(data: bytes, lengths: list[int]) -> list[bytes]:
 @given(client_bytes, cuts)
 @settings(max_examples=400, deadline=None)
 def test_requests_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> None:
-    whole = decode(RequestDecoder, [data])
-    assert decode(RequestDecoder, cut(data, lengths)) == whole
-    assert decode(RequestDecoder, [data[i : i + 1] for i in range(len(data))]) == whole
+    whole = decode(TupleDecoder, [data])
+    assert decode(TupleDecoder, cut(data, lengths)) == whole
+    assert decode(TupleDecoder, [data[i : i + 1] for i in range(len(data))]) == whole
     assert whole[1] in (None, "bad_frame", "bad_key")
 
 
@@ -120,7 +120,7 @@ def test_replies_do_not_depend_on_chunking(data: bytes, lengths: list[int]) -> N
     assert whole[1] in (None, "malformed")
 
 
-@given(st.binary(max_size=300), st.sampled_from([RequestDecoder, ReplyDecoder]))
+@given(st.binary(max_size=300), st.sampled_from([TupleDecoder, ReplyDecoder]))
 @settings(max_examples=200, deadline=None)
 def test_any_bytes_behind_any_opcode_are_decoded_or_refused(data: bytes, decoder_type: Decoder) -> None:
     for opcode in b"AQRCXHFGTBVNLME\n\x00":
@@ -132,7 +132,7 @@ def test_any_bytes_behind_any_opcode_are_decoded_or_refused(data: bytes, decoder
 @settings(max_examples=100, deadline=None)
 def test_what_was_decoded_encodes_to_the_same_bytes(sent: list[bytes]) -> None:
     again = []
-    decoded, problem, _ = decode(RequestDecoder, [b"".join(sent)])
+    decoded, problem, _ = decode(TupleDecoder, [b"".join(sent)])
     for opcode, wait, lease, ident, key in decoded:
         if opcode in (frames.ACQUIRE, frames.Q):
             again.append(struct.pack(">BHHQ", opcode, wait, lease, ident) + key + b"\n")
@@ -156,7 +156,7 @@ def test_what_was_decoded_encodes_to_the_same_bytes(sent: list[bytes]) -> None:
 @settings(max_examples=300, deadline=None)
 def test_the_decoders_take_exactly_the_valid_keys(key: bytes) -> None:
     key = key.replace(b"\n", b"x")
-    decoded, problem, detail = decode(RequestDecoder, [struct.pack(">BQ", frames.RELEASE, 5) + key + b"\n"])
+    decoded, problem, detail = decode(TupleDecoder, [struct.pack(">BQ", frames.RELEASE, 5) + key + b"\n"])
     _, reply_problem, _ = decode(ReplyDecoder, [frames.encode_timeout(OWNER, key)])
     if key_problem(key) is None:
         assert decoded == [(frames.RELEASE, 0, 0, 5, key)]
@@ -177,15 +177,12 @@ REQUEST_HEADERS = [
 ]
 REPLY_HEADERS = [
     frames.encode_granted(5, OWNER, b"")[:-1],
-    frames.encode_granted_waited(5, OWNER, 10, b"")[:-1],
+    encode_granted_waited(5, OWNER, 10, b"")[:-1],
     *(
         encode(OWNER, b"")[:-1]
         for encode in (frames.encode_timeout, frames.encode_busy, frames.encode_not_leading)
     ),
-    *(
-        encode(5, b"")[:-1]
-        for encode in (frames.encode_released, frames.encode_not_held, frames.encode_extended)
-    ),
+    *(encode(5, b"")[:-1] for encode in (encode_released, frames.encode_not_held, frames.encode_extended)),
 ]
 
 
@@ -195,14 +192,14 @@ REPLY_HEADERS = [
     [(1, None), (128, None), (129, "bad_key"), (192, "bad_key"), (193, "bad_frame"), (999, "bad_frame")],
 )
 def test_overlong_key_is_bad_key_and_then_bad_frame(header: bytes, length: int, problem: str | None) -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     decoder.feed(header + b"k" * length + b"\n")
     assert decoder.problem == problem
 
 
 @pytest.mark.parametrize("header", REQUEST_HEADERS, ids=lambda header: chr(header[0]))
 def test_an_unfinished_key_is_waited_for_up_to_192_bytes(header: bytes) -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(header + b"k" * 192) == []
     assert (decoder.problem, decoder.pending) == (None, len(header) + 192)
     assert decoder.feed(b"k") == []
@@ -221,7 +218,7 @@ def test_an_unfinished_reply_is_waited_for_and_a_long_key_is_malformed(header: b
 
 
 def test_a_header_of_newlines_alone_is_not_taken_for_keep_alives() -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     for byte in b"R" + b"\n" * 8:
         assert decoder.feed(bytes([byte])) == []
     assert decoder.feed(b"k\n") == [(frames.RELEASE, 0, 0, 0x0A0A0A0A0A0A0A0A, b"k")]
@@ -229,7 +226,7 @@ def test_a_header_of_newlines_alone_is_not_taken_for_keep_alives() -> None:
 
 def test_keep_alives_are_swallowed_anywhere_between_frames() -> None:
     frame = frames.encode_release(5, b"k")
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert len(decoder.feed(b"\n\n" + frame + b"\n\n\n" + frame + b"\n")) == 2
     assert decoder.pending == 0
 
@@ -239,7 +236,7 @@ def test_keep_alives_are_swallowed_anywhere_between_frames() -> None:
 )
 def test_decoding_stops_at_the_first_error(wrong: bytes) -> None:
     good = frames.encode_release(5, b"k")
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(good + good + wrong + good) == [(frames.RELEASE, 0, 0, 5, b"k")] * 2
     problem = decoder.problem
     assert problem is not None
@@ -248,14 +245,14 @@ def test_decoding_stops_at_the_first_error(wrong: bytes) -> None:
 
 
 def test_header_error_takes_precedence_over_key_error() -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     decoder.feed(struct.pack(">BQ", frames.CANCEL, OWNER_TOP_BIT - 1) + b"a b\n")
     assert decoder.problem == "bad_frame"
 
 
 @pytest.mark.parametrize("lease", [0, 251, 0xFFFF])
 def test_an_extension_out_of_range_is_a_bad_frame(lease: int) -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(frames.encode_extend(5, lease, b"k")) == []
     assert decoder.problem == "bad_frame"
     assert f"{lease} s" in decoder.detail
@@ -264,14 +261,14 @@ def test_an_extension_out_of_range_is_a_bad_frame(lease: int) -> None:
 @pytest.mark.parametrize(("wait", "lease"), [(0, 0), (256, 30), (5, 251), (0xFFFF, 0xFFFF)])
 @pytest.mark.parametrize("encode", [frames.encode_acquire, frames.encode_q])
 def test_decoder_passes_an_out_of_range_acquire(encode: Encode, wait: int, lease: int) -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     [request] = decoder.feed(encode(wait, lease, OWNER, b"k"))
     assert request[1:4] == (wait, lease, OWNER)
     assert decoder.problem is None
 
 
 def test_a_hello_has_at_most_64_bytes_of_anything() -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(b"H" + b"\xff " * 32 + b"\n") == [(frames.HELLO, 0, 0, 0, b"\xff " * 32)]
     assert decoder.feed(b"H" + b"x" * 64) == []
     assert decoder.problem is None
@@ -300,7 +297,7 @@ def test_texts_of_replies(text: bytes, good: bool) -> None:
 
 
 def test_error_detail_describes_the_input() -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     decoder.feed(b"\x16\x03\x01")
     assert r"'\x16'" in decoder.detail
     reply = ReplyDecoder()
@@ -309,7 +306,7 @@ def test_error_detail_describes_the_input() -> None:
 
 
 def test_a_large_unfinished_chunk_costs_one_frame_of_memory() -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     frame = frames.encode_q(5, 30, OWNER, b"event:7:seat:12")
     assert len(decoder.feed(frame * 5000 + frame[:-1])) == 5000
     assert decoder.pending == len(frame) - 1
@@ -340,7 +337,7 @@ def test_numbers_that_do_not_fit_are_not_clipped() -> None:
     with pytest.raises(struct.error):
         frames.encode_release(2**64 - 1 + 1, b"k")
     with pytest.raises(struct.error):
-        frames.encode_granted_waited(5, OWNER, -1, b"k")
+        frames.encode_permit(5, OWNER, 0, -1, b"k")
 
 
 def test_unknown_error_reason_cannot_be_encoded() -> None:

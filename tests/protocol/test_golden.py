@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.frames import TupleDecoder, encode_granted_waited, encode_released
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
-from ticketing.server.node.request_decoder import RequestDecoder
 
 from .golden import named
 
@@ -33,12 +33,12 @@ def encode_reply(fields: dict[str, Any]) -> bytes:
         case {"opcode": "A", "token": token, "owner": owner, "key": key}:
             return frames.encode_granted(int(token), int(owner), key.encode())
         case {"opcode": "G", "token": token, "owner": owner, "waited_ms": waited, "key": key}:
-            return frames.encode_granted_waited(int(token), int(owner), waited, key.encode())
+            return encode_granted_waited(int(token), int(owner), waited, key.encode())
         case {"opcode": "T" | "B" | "V" as opcode, "owner": owner, "key": key}:
             encoders = {"T": frames.encode_timeout, "B": frames.encode_busy, "V": frames.encode_not_leading}
             return encoders[opcode](int(owner), key.encode())
         case {"opcode": "R" | "N" | "X" as opcode, "token": token, "key": key}:
-            echoes = {"R": frames.encode_released, "N": frames.encode_not_held, "X": frames.encode_extended}
+            echoes = {"R": encode_released, "N": frames.encode_not_held, "X": frames.encode_extended}
             return echoes[opcode](int(token), key.encode())
         case {"opcode": "L" | "M" | "E" as opcode, "text": text}:
             texts = {"L": frames.encode_leader, "M": frames.encode_moved, "E": frames.encode_error}
@@ -79,7 +79,7 @@ def test_reply_encoding(case: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("case", REQUESTS, ids=REQUEST_NAMES)
 def test_request_decoding(case: dict[str, Any]) -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(bytes.fromhex(case["hex"])) == [as_request(case["fields"])]
     assert (decoder.problem, decoder.pending) == (None, 0)
 
@@ -93,14 +93,14 @@ def test_reply_decoding(case: dict[str, Any]) -> None:
 
 def test_all_requests_and_all_replies_can_be_pipelined() -> None:
     requests = b"\n".join(bytes.fromhex(case["hex"]) for case in REQUESTS)
-    assert RequestDecoder().feed(requests) == [as_request(case["fields"]) for case in REQUESTS]
+    assert TupleDecoder().feed(requests) == [as_request(case["fields"]) for case in REQUESTS]
     replies = b"\n".join(bytes.fromhex(case["hex"]) for case in REPLIES)
     assert ReplyDecoder().feed(replies) == [as_reply(case["fields"]) for case in REPLIES]
 
 
 @pytest.mark.parametrize("case", BAD_REQUESTS, ids=BAD_REQUEST_NAMES)
 def test_a_bad_request_ends_the_session_with_this_reason(case: dict[str, Any]) -> None:
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(bytes.fromhex(case["hex"])) == []
     assert decoder.problem == case["problem"]
     assert decoder.problem in frames.ERROR_REASONS

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.frames import TupleDecoder
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LINE_BYTES_MAX
 from ticketing.protocol.handshake import (
@@ -26,7 +27,6 @@ from ticketing.protocol.handshake import (
     parse_banner,
     parse_domain,
 )
-from ticketing.server.node.request_decoder import RequestDecoder
 
 from .golden import GOLDEN, named
 
@@ -275,7 +275,7 @@ def test_bytes_after_a_refusal_change_nothing() -> None:
 def test_bytes_after_the_response_are_frames() -> None:
     server = ServerHandshake(BANNER, NONCE, ["s3cret"])
     server.feed(digest("s3cret", NONCE) + frames.encode_release(5, b"k") + b"R")
-    decoder = RequestDecoder()
+    decoder = TupleDecoder()
     assert decoder.feed(server.rest) == [(frames.RELEASE, 0, 0, 5, b"k")]
     assert decoder.pending == 1
 

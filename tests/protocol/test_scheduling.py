@@ -5,11 +5,18 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.frames import (
+    TupleDecoder,
+    as_tuple,
+    decode_request,
+    encode_granted_waited,
+    encode_released,
+)
 from ticketing.protocol import fields, frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.protocol.handshake import Banner, build_banner, parse_banner
 from ticketing.protocol.inspection import HolderInfo, KeyInfo, format_state, parse_state
-from ticketing.server.node.request_decoder import RequestDecoder
+from ticketing.server.wire import grant_in
 
 GOLDEN = json.loads(Path(__file__).with_name("golden_scheduling.json").read_text())
 HEADER = frames.encode_w(1, 1, 1, [b""], 0, 0, 0)[:-1]
@@ -37,12 +44,11 @@ def test_golden_request(case):
         stated = {name: case[name] for name in frames.Options._fields if name in case}
         options = frames.Options(**stated | {"holds": tuple(map(int, case["holds"]))})
     assert frames.encode_w(*head, *rest, options) == bytes.fromhex(case["hex"])
-    (request,), _ = decode(RequestDecoder, bytes.fromhex(case["hex"]))
-    assert request[:4] == (frames.W, *head)
-    *found, text = frames.split_w(request[4])
-    assert tuple(found) == rest
-    assert (None if text is None else frames.parse_options(text)) == options
-    assert frames.reply_key(frames.W, request[4]) == rest[0][0]
+    (found,), _ = decode(TupleDecoder, bytes.fromhex(case["hex"]))
+    assert found[:5] == (frames.W, *head, rest[0][0])
+    request = decode_request(bytes.fromhex(case["hex"]))
+    assert (list(request.keys), request.limit, request.first_us, request.now_us) == rest
+    assert (None if request.options is None else frames.parse_options(request.options)) == options
 
 
 @pytest.mark.parametrize("case", GOLDEN["replies"], ids=lambda case: case["name"])
@@ -86,14 +92,14 @@ def test_largest_mask_fits_and_a_longer_one_is_malformed(key):
 def test_grant_in_reads_every_kind_of_grant_and_nothing_else():
     grants = [
         frames.encode_granted(7, 32, b"s"),
-        frames.encode_granted_waited(7, 32, 32, b"s"),
+        encode_granted_waited(7, 32, 32, b"s"),
         frames.encode_permit(7, 32, 32, 32, b"s"),
         frames.encode_permits(7, 32, 0b11, 32, b"s"),
     ]
-    assert {frame[0]: frames.grant_in(frame) for frame in grants} == dict.fromkeys(
+    assert {frame[0]: grant_in(frame) for frame in grants} == dict.fromkeys(
         frames.GRANT_HEADERS, (7, 32, b"s")
     )
-    assert frames.grant_in(frames.encode_released(7, b"s")) is None
+    assert grant_in(encode_released(7, b"s")) is None
 
 
 @pytest.mark.parametrize("case", GOLDEN["replies_to_options"], ids=lambda case: case["name"])
@@ -120,21 +126,21 @@ def test_golden_conflict_with_its_limit(case):
     ],
 )
 def test_unknown_options_leave_the_session_open(text):
-    (request,), problem = decode(RequestDecoder, HEADER + b"a\r" + text + b"\n")
-    assert (problem, frames.reply_key(frames.W, request[4])) == (None, b"a")
+    (request,), problem = decode(TupleDecoder, HEADER + b"a\r" + text + b"\n")
+    assert (problem, request[4]) == (None, b"a")
     with pytest.raises(ValueError, match="unsupported option"):
-        frames.parse_options(frames.split_w(request[4])[4])
+        frames.parse_options(request[5]["options"])
 
 
 @pytest.mark.parametrize("text", [b"", b"a ", b"a  b", b"a \xff", b"\ro", b"k" * 129, b"k " * 16 + b"k"])
 def test_invalid_keys_are_refused(text):
-    assert decode(RequestDecoder, HEADER + text + b"\n") == ([], "bad_key")
+    assert decode(TupleDecoder, HEADER + text + b"\n") == ([], "bad_key")
 
 
 def test_largest_set_fits_and_nothing_longer_is_buffered():
     text = b" ".join([b"k" * 128] * 16) + b"\r" + b" " * 2_048
-    assert len(decode(RequestDecoder, HEADER + text + b"\n")[0]) == 1
-    assert decode(RequestDecoder, HEADER + text + b"k") == ([], "bad_frame")
+    assert len(decode(TupleDecoder, HEADER + text + b"\n")[0]) == 1
+    assert decode(TupleDecoder, HEADER + text + b"k") == ([], "bad_frame")
 
 
 @pytest.mark.parametrize(
@@ -162,7 +168,10 @@ def test_golden_inspection(case):
     ident, version, token = (int(case[name]) for name in ("id", "version", "token"))
     data = bytes.fromhex(case["hex"])
     assert frames.encode_inspect(ident, b"s", version, token) == data
-    assert decode(RequestDecoder, data) == ([(frames.INSPECT, version, token, ident, b"s")], None)
+    request = decode_request(data)
+    assert decode(TupleDecoder, data) == ([as_tuple(request)], None)
+    assert (request.op, request.ident, request.key) == (frames.INSPECT, ident, b"s")
+    assert (request.version, request.token) == (version, token)
 
 
 def holder_of(slots=(), **one):

@@ -9,7 +9,7 @@ from tests.support.wire import SessionClosedError, fresh_owner
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.inspection import parse_state
-from ticketing.server.node.request_decoder import RequestDecoder
+from ticketing.server.wire import RequestDecoder
 
 KEYS = (b"billing/a", b"billing/", b"shop/a", b"billing", b"Billing/a", b"x/billing/a")
 ALLOWED = {"full": KEYS, "named": KEYS, "quota": KEYS, "scoped": KEYS[:2], "two-prefixes": KEYS[:3]}

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.server.node.fake_shell import LATENCY_NS, OWNER, Client, VirtualCluster, formed
+from tests.support.frames import encode_granted_waited
 from ticketing.common.native import is_compiled
 from ticketing.common.units import MS, SECOND
 from ticketing.protocol import frames
@@ -199,7 +200,7 @@ def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, lim
 
     def queue_grant(token):
         grants = {
-            frames.GRANTED_WAITED: frames.encode_granted_waited(token, OWNER + 1, 0, b"a"),
+            frames.GRANTED_WAITED: encode_granted_waited(token, OWNER + 1, 0, b"a"),
             frames.PERMIT: frames.encode_permit(token, OWNER + 1, 0, 0, b"a"),
             frames.PERMITS: frames.encode_permits(token, OWNER + 1, 0b11, 0, b"a"),
         }
@@ -209,9 +210,9 @@ def test_pending_grants_of_every_kind_are_checked_and_can_be_withdrawn(keys, lim
     queue_grant(token - 1)
     node.clients.output.verify_grants_against = node.state.table.held
     node.clients.output.replace_stale_grants(client.session)
-    assert [frame[0] for frame in client.session.out] == [opcode, frames.TIMEOUT]
+    assert [frame[0] for frame in client.session.out.split()] == [opcode, frames.TIMEOUT]
     assert node.clients.output.take_grants() == [client.session]
-    assert [frame[0] for frame in client.session.out] == [frames.TIMEOUT]
+    assert [frame[0] for frame in client.session.out.split()] == [frames.TIMEOUT]
 
 
 def test_clock_sample_gets_no_response_and_corrects_the_age_of_a_delayed_request() -> None:

@@ -4,7 +4,7 @@ from typing import Any
 
 from ticketing.protocol.handshake import ServerHandshake
 from ticketing.server.locks.manager.session import ManagerSession
-from ticketing.server.node.request_decoder import RequestDecoder
+from ticketing.server.wire import RequestDecoder
 
 
 class ClientSession(ManagerSession):

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from tests.server.locks.inspection import budget_left
+from tests.support.frames import decode_request
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import Reply, ReplyDecoder
 from ticketing.protocol.fields import PERMITS_MAX
@@ -11,6 +12,7 @@ from ticketing.server.locks.manager.manager import LockManager, ManagerLimits
 from ticketing.server.locks.manager.session import ManagerSession
 from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.table import LockTable
+from ticketing.server.wire import ClientRequest
 
 S = 1_000_000_000
 MS = 1_000_000
@@ -116,7 +118,7 @@ class Harness:
         lease: int = 20,
         op: int = frames.ACQUIRE,
     ) -> None:
-        self.lock_manager.acquire(client, op, wait, lease, OWNER + owner, key, self.now)
+        self.lock_manager.acquire(client, ClientRequest(op, key, OWNER + owner, wait, lease), self.now)
 
     def want(
         self,
@@ -138,14 +140,14 @@ class Harness:
     ) -> None:
         """Send `W` for space-separated keys. It was written `delay_ms` ago, `age_ms` after its call began."""
         now_us = (self.now + 1_000 * S) // 1000 - delay_ms * 1000
+        first_us = now_us - age_ms * 1000
         plain = holds is None and not (other_limits or note or wait_ms or pool) and weight == 1
         options = (
             None if plain else frames.Options(other_limits, tuple(holds or ()), note, wait_ms, weight, pool)
         )
         limit = PERMITS_MAX if pool else limit
-        frame = frames.encode_w(0, 0, 0, keys.split(), limit, now_us - age_ms * 1000, now_us, options)
-        tail = frame[frames.ACQUIRE_HEADER.size : -1]
-        self.lock_manager.acquire(client, frames.W, wait, lease, OWNER + owner, tail, self.now)
+        frame = frames.encode_w(wait, lease, OWNER + owner, keys.split(), limit, first_us, now_us, options)
+        self.lock_manager.acquire(client, decode_request(frame), self.now)
 
     def release(self, client: Client, token: int, key: bytes = b"k") -> None:
         self.lock_manager.release(client, token, key, self.now)
@@ -193,7 +195,7 @@ class Harness:
             assert isinstance(session, Client)
             session.queued = False
             decoder = ReplyDecoder()
-            replies = decoder.feed(b"".join(session.out))
+            replies = decoder.feed(session.out.data())
             assert decoder.problem is None, decoder.detail
             if not session.ended:
                 session.replies.extend(replies)

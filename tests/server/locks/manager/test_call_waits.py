@@ -4,6 +4,7 @@ import pytest
 
 from tests.server.locks.manager.harness import MS, Harness, S, clients
 from tests.server.locks.manager.steps import release, replies, take
+from tests.support.frames import decode_request
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights
@@ -67,10 +68,8 @@ def test_an_uncontended_grant_has_not_waited(harness, client):
 
 
 def test_an_absurd_age_is_cut(harness, client):
-    frame = frames.encode_w(0, 0, 0, [b"k"], 0, 1, (1 << 64) - 1, None)
-    harness.lock_manager.acquire(
-        client, frames.W, 5, 5, 1, frame[frames.ACQUIRE_HEADER.size : -1], harness.now
-    )
+    frame = frames.encode_w(5, 5, 1, [b"k"], 0, 1, (1 << 64) - 1, None)
+    harness.lock_manager.acquire(client, decode_request(frame), harness.now)
     harness.drain()
     assert harness.table.held[b"k"].waited_ms == AGE_MAX_NS // MS
 

@@ -14,6 +14,7 @@ from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
 from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
 from ticketing.server.locks.manager.records import GRANTING
+from ticketing.server.wire import ClientRequest
 
 WIDE = (b"k", b"l", b"m"), 6
 NARROW = (b"k",), 2
@@ -92,8 +93,8 @@ class Pair:
         client.replies.clear()
         done = self.seen.get(client, 0)
         decoder = ReplyDecoder()
-        replies += decoder.feed(b"".join(client.out[done:]))
-        self.seen[client] = len(client.out)
+        replies += decoder.feed(client.out.data()[done:])
+        self.seen[client] = len(client.out.data())
         received = []
         for opcode, token, owner, waited, key in replies:
             letter = NAMES[opcode]
@@ -112,7 +113,7 @@ class Pair:
         client, owner, key = self.some_client(), self.some_owner(), self.draw.choice(self.keys)
         op, lease = self.draw.choice("AQ"), self.draw.choice((2, 2, 9))
         now = self.harness.now
-        self.harness.lock_manager.acquire(client, OPS[op], wait, lease, owner, key, now)
+        self.harness.lock_manager.acquire(client, ClientRequest(OPS[op], key, owner, wait, lease), now)
         self.model.acquire(Acquire(self.model_clients[client.title], op, wait, lease, owner, key, now))
 
     def do_acquire(self) -> None:

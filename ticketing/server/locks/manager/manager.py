@@ -41,7 +41,7 @@ from ticketing.server.locks.manager.leader_changes.pauses import Pauses
 from ticketing.server.locks.manager.leader_changes.step_down import LOST, StepDown
 from ticketing.server.locks.manager.output.barriers import BarrierQueue
 from ticketing.server.locks.manager.output.proposals import ProposalBuffer
-from ticketing.server.locks.manager.output.replies import Replies, grants_in
+from ticketing.server.locks.manager.output.replies import Replies
 from ticketing.server.locks.manager.queues.active_keys import ActiveKeys
 from ticketing.server.locks.manager.queues.renewals import Renewals
 from ticketing.server.locks.manager.queues.rush import Rush
@@ -64,6 +64,7 @@ from ticketing.server.locks.manager.session import NO_SESSION, ManagerSession
 from ticketing.server.locks.manager.stats import LockStats
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable
 from ticketing.server.locks.token_names import owner_id_of
+from ticketing.server.wire import ClientRequest, grant_in
 
 __all__ = ["LOST", "LockManager", "ManagerLimits"]
 
@@ -208,21 +209,21 @@ class LockManager:
 
     # --- requests
 
-    def acquire(
-        self, session: ManagerSession, op: int, wait: int, lease: int, owner: int, key: bytes, read_ns: int
-    ) -> None:
+    def acquire(self, session: ManagerSession, request: ClientRequest, read_ns: int) -> None:
         """Handle a decoded `A`, `Q` or `W`. `read_ns` must be sampled after the request's bytes were read."""
         assert self._first_token
+        op, key, owner = request.op, request.key, request.ident
+        wait, lease = request.wait, request.lease
         waiter = Waiter(session, op, _WAITS_MS[wait] if wait <= WAIT_MAX else 0, lease, owner, read_ns)
         age_ns, valid = 0, True
         if op == frames.W:
-            keys, limit, first_us, now_us, words = frames.split_w(key)
+            limit, first_us, words = request.limit, request.first_us, request.options
             try:
                 options = None if words is None else frames.parse_options(words)
             except ValueError:
-                self._replies.unsupported(waiter, keys[0])
+                self._replies.unsupported(waiter, key)
                 return
-            key, waiter.first_us, weight, needs_pool = keys[0], first_us, 1, False
+            waiter.first_us, weight, needs_pool = first_us, 1, False
             if options is not None:
                 weight, needs_pool = options.weight, options.pool
                 if (weight != 1 and not self.weights_allowed) or (needs_pool and not self.pools_allowed):
@@ -230,13 +231,13 @@ class LockManager:
                     return
                 waiter.holds, waiter.note = options.holds, options.note
                 valid, waiter.wait_ms = options.wait_ms <= waiter.wait_ms, options.wait_ms or waiter.wait_ms
-            if first_us < now_us and wait:
-                age_ns = session.age_ns(first_us, now_us, read_ns)
+            if first_us < request.now_us and wait:
+                age_ns = session.age_ns(first_us, request.now_us, read_ns)
                 waiter.began_ns = read_ns - min(age_ns, AGE_MAX_NS)
                 self._stats.give_ups.renew(first_us, key)
-            if limit or len(keys) > 1 or weight != 1 or needs_pool:
-                other_limits = options is not None and options.other_limits
-                waiter.group = Group(tuple(keys), limit, other_limits, weight, needs_pool)
+            if limit or request.key_set is not None or weight != 1 or needs_pool:
+                keys, other_limits = request.keys, options is not None and options.other_limits
+                waiter.group = Group(keys, limit, other_limits, weight, needs_pool)
                 valid = (
                     valid and is_valid_group(keys, limit, weight) and (limit == PERMITS_MAX or not needs_pool)
                 )
@@ -468,7 +469,7 @@ class LockManager:
     def _mark_undelivered(self, session: ManagerSession) -> dict[ActiveKey, None]:
         """Mark this term's grants among the session's unsent replies for release, and return the keys to settle."""
         touched: dict[ActiveKey, None] = {}
-        for token, key in grants_in(session.out):
+        for token, _owner, key in filter(None, map(grant_in, session.out.split())):
             held = self._table.held.find(key, token)
             if held is not None and token >= self._first_token:
                 state = self.keys.activate(held.key)

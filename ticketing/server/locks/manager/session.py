@@ -6,6 +6,7 @@ from ticketing.common.native import mypyc_attr
 from ticketing.common.units import NEVER_NS
 from ticketing.protocol.rights import FULL_RIGHTS
 from ticketing.server.locks.table.record import LockRecord
+from ticketing.server.wire import ReplyBuffer
 
 # The values of `ManagerSession.liveness`, in rising order of suspicion. The module `liveness` has the transitions.
 UNCHECKABLE: Final = 0
@@ -52,8 +53,8 @@ class ManagerSession:
         """From PROBED on, the node must report its next input to `LostClients.answered`."""
         self.rights = FULL_RIGHTS
         """The rights of the session's client token. A reload may replace them, but never changes their name."""
-        self.out: list[bytes] = []
-        """Whole reply frames, which the node writes at the end of the iteration."""
+        self.out = ReplyBuffer()
+        """The replies that the node writes at the end of the iteration."""
         self.queued = False
         """The session is in the `dirty` list."""
         self.ended = False

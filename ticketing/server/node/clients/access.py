@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping
 
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
-from ticketing.server.node.request_decoder import Request
 from ticketing.server.node.session import ClientSession
+from ticketing.server.wire import ClientRequest
 
 PREFIXES_LISTED_MAX = 8
 """So many of the longest prefixes fit into an explanation."""
@@ -73,19 +73,17 @@ class SessionAccess:
         if not self._sessions[key]:
             del self._sessions[key]
 
-    def denial(self, session: ClientSession, request: Request) -> bytes:
+    def denial(self, session: ClientSession, request: ClientRequest) -> bytes:
         """Return the reply to a request with a key outside the session's scope, or nothing if it may proceed.
 
         The reply depends only on the session and the request, so it reveals nothing about the key.
         """
-        op, _wait, _lease, ident, key = request
+        op, ident, key = request.op, request.ident, request.key
         rights = session.rights
         if op == frames.W:
             session.reads_denied = True
-            keys = frames.split_w(key)[0]
-            if not ident or all(map(rights.allows, keys)):  # Owner 0 is a clock sample.
+            if not ident or all(map(rights.allows, request.keys)):  # Owner 0 is a clock sample.
                 return b""
-            key = keys[0]
         elif op in frames.INTRODUCTIONS or rights.allows(key):
             return b""
         self.denied[rights.name] = self.denied.get(rights.name, 0) + 1

@@ -180,7 +180,7 @@ class Clients:
         requests = session.decoder.feed(data)
         refused = session.decoder.has_legacy and not self._allow_legacy(session)
         if refused:
-            requests = requests[: [request[0] for request in requests].index(frames.ACQUIRE)]
+            requests = requests[: [request.op for request in requests].index(frames.ACQUIRE)]
         if requests:
             if self.requests.state is _SERVING:
                 self.requests.dispatch(session, requests, now_ns)

@@ -4,6 +4,7 @@ from ticketing.protocol import frames
 from ticketing.server.locks.table.index import HeldKeys
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.shell import Shell
+from ticketing.server.wire import grant_in
 
 
 class SessionOutput:
@@ -21,7 +22,7 @@ class SessionOutput:
 
     def append(self, session: ClientSession, frame: bytes) -> None:
         """Queue a frame for the next `write_out`."""
-        session.out.append(frame)
+        session.out.add(frame)
         if not session.queued:
             session.queued = True
             self.dirty.append(session)
@@ -39,17 +40,16 @@ class SessionOutput:
             session.queued = False
             if revise:
                 self.replace_stale_grants(session)
-            out = session.out
-            if out and not session.ended:
+            data = session.out.data()
+            if len(data) > 0 and not session.ended:
                 if session.withdrawn:
                     continue
-                data = out[0] if len(out) == 1 else b"".join(out)
                 write(session, data)
                 if session.unreachable:
                     continue
                 session.written_ns = now_ns
                 session.unanswered_bytes += len(data)
-            out.clear()
+            session.out.clear()
         dirty.clear()
         self.verify_grants_against = None
 
@@ -60,9 +60,10 @@ class SessionOutput:
         """
         sessions = []
         for session in self.dirty:
-            others = [frame for frame in session.out if frame[0] not in frames.GRANT_HEADERS]
-            if len(others) < len(session.out):
-                session.out[:] = others
+            pending = session.out.split()
+            others = [frame for frame in pending if frame[0] not in frames.GRANT_HEADERS]
+            if len(others) < len(pending):
+                session.out.replace(others)
                 sessions.append(session)
         return sessions
 
@@ -71,12 +72,14 @@ class SessionOutput:
         holds = self.verify_grants_against
         if holds is None:
             return
-        out = session.out
-        for position, frame in enumerate(out):
-            grant = frames.grant_in(frame)
+        pending, changed = session.out.split(), False
+        for position, frame in enumerate(pending):
+            grant = grant_in(frame)
             if grant is None:
                 continue
             token, owner, key = grant
             if holds.find(key, token) is None:
                 self._counters["overtaken"] += 1
-                out[position] = frames.encode_timeout(owner, key)
+                pending[position], changed = frames.encode_timeout(owner, key), True
+        if changed:
+            session.out.replace(pending)

@@ -9,10 +9,10 @@ from ticketing.server.locks.manager.session import ANSWERING, UNCHECKABLE
 from ticketing.server.node.clients.access import SessionAccess
 from ticketing.server.node.clients.output import SessionOutput
 from ticketing.server.node.clients.sessions import SessionTable
-from ticketing.server.node.request_decoder import Request
 from ticketing.server.node.session import ClientSession
 from ticketing.server.node.settings import NodeSettings
 from ticketing.server.node.shell import Shell
+from ticketing.server.wire import ClientRequest
 
 DEFERRED_SLICE = 1_000
 """Deferred requests dispatched per iteration."""
@@ -73,7 +73,7 @@ class Requests:
         self._counters = counters
         self._deferred_max = settings.limits.held_back
         self.state = State.DEFERRING if settings.standalone else State.NOT_MEMBER
-        self.deferred: deque[tuple[ClientSession, Request, int]] = deque()
+        self.deferred: deque[tuple[ClientSession, ClientRequest, int]] = deque()
         """Each deferred request with its session and receive timestamp."""
         self.leader_address: str | None = None
         """The client address of the serving leader, if known."""
@@ -112,7 +112,7 @@ class Requests:
             if draining and self._leases.growing:
                 return False
             session, request, read_ns = deferred.popleft()
-            if session.ended and request[0] not in _FREEING_OPS:
+            if session.ended and request.op not in _FREEING_OPS:
                 continue
             if draining:
                 self.dispatch(session, [request], read_ns)
@@ -124,71 +124,68 @@ class Requests:
 
     # --- requests
 
-    def receive_leftovers(self, session: ClientSession, requests: list[Request], now_ns: int) -> None:
+    def receive_leftovers(self, session: ClientSession, requests: list[ClientRequest], now_ns: int) -> None:
         """Handle the requests of a closed session. Only releases and cancels count, and get no response."""
-        requests = [request for request in requests if request[0] in _FREEING_OPS]
+        requests = [request for request in requests if request.op in _FREEING_OPS]
         if self.state is State.SERVING:
             self.dispatch(session, requests, now_ns)
         elif self.state in _DEFERS:
             for request in requests:
                 self._defer(session, request, now_ns)
 
-    def dispatch(self, session: ClientSession, requests: list[Request], now_ns: int) -> None:
+    def dispatch(self, session: ClientSession, requests: list[ClientRequest], now_ns: int) -> None:
         """Pass requests to the lock manager in order. No request reaches it without this scope check."""
         if session.closing:
             return
         manager = self._sessions.term_manager
         assert manager is not None
         scope, leases = session.rights.prefixes, self._leases
-        remaining = iter(requests)
-        for request in remaining:
+        for position, request in enumerate(requests):
             if scope and (denial := self._access.denial(session, request)):
                 self._deny(session, denial)
                 continue
-            op, wait, lease, ident, key = request
+            op, lease, ident, key = request.op, request.lease, request.ident, request.key
             if op == frames.RELEASE:
                 manager.release(session, ident, key, now_ns)
-            elif lease > leases.covered_s and op != frames.INSPECT and not leases.covers(lease):
+            elif lease > leases.covered_s and not leases.covers(lease):
                 if leases.growing:
-                    self._wait_for_disk(session, [request, *remaining], now_ns)
+                    self._wait_for_disk(session, requests[position:], now_ns)
                     return
                 self._refuse_uncovered(session, request)
                 if session.ended:
                     return
             elif not ident and op == frames.W:
-                _sample_clock(session, key, now_ns)
+                _sample_clock(session, request.now_us, now_ns)
             elif op in _ACQUIRE_OPS:
-                manager.acquire(session, op, wait, lease, ident, key, now_ns)
+                manager.acquire(session, request, now_ns)
             elif op == frames.CANCEL:
                 manager.cancel(session, ident, key, now_ns)
             elif op == frames.EXTEND:
                 manager.extend(session, ident, lease, key, now_ns)
             elif op == frames.INSPECT:
-                version, token = wait, lease
-                manager.inspect(session, ident, key, version, token, now_ns)
+                manager.inspect(session, ident, key, request.version, request.token, now_ns)
             else:
                 self._introduce(session, op, key)
 
-    def _wait_for_disk(self, session: ClientSession, requests: list[Request], read_ns: int) -> None:
+    def _wait_for_disk(self, session: ClientSession, requests: list[ClientRequest], read_ns: int) -> None:
         """Defer these requests until one write has finished. Later acquires wait too, which keeps their order."""
         self.deferred.extendleft((session, request, read_ns) for request in reversed(requests))
         self.state = State.DRAINING
 
-    def _refuse_uncovered(self, session: ClientSession, request: Request) -> None:
+    def _refuse_uncovered(self, session: ClientSession, request: ClientRequest) -> None:
         """Refuse a lease that the failed disk does not cover. An extension has no refusal, so its client retries."""
-        op, _wait, _lease, ident, key = request
         self._counters["busy_disk"] += 1
-        if op == frames.EXTEND:
+        if request.op == frames.EXTEND:
             self.move(session)
         else:
-            self._output.append(session, frames.encode_busy(ident, frames.reply_key(op, key)))
+            self._output.append(session, frames.encode_busy(request.ident, request.key))
 
-    def _passes_the_disk(self, request: Request) -> bool:
+    def _passes_the_disk(self, request: ClientRequest) -> bool:
         """Return whether a request may overtake those that wait for the disk, so that a slow one costs no lock."""
         if self.state is not State.DRAINING or not self._leases.growing:
             return False
-        return request[0] in (frames.RELEASE, frames.INSPECT) or (
-            request[0] == frames.EXTEND and self._leases.covers(request[2])
+        return request.op in (frames.RELEASE, frames.INSPECT) or (
+            request.op == frames.EXTEND and self._leases.covers(request.lease)
         )
 
     def _deny(self, session: ClientSession, reply: bytes) -> None:
@@ -204,15 +201,15 @@ class Requests:
                 token_name=session.rights.name,
             )
 
-    def defer_or_reject(self, session: ClientSession, requests: list[Request], now_ns: int) -> None:
+    def defer_or_reject(self, session: ClientSession, requests: list[ClientRequest], now_ns: int) -> None:
         """Handle requests in any state but `SERVING`."""
         for request in requests:
             if session.ended:
                 return
-            if request[0] in frames.INTRODUCTIONS:
-                self._introduce(session, request[0], request[4])
-            elif request[0] == frames.W and not request[3]:
-                _sample_clock(session, request[4], now_ns)
+            if request.op in frames.INTRODUCTIONS:
+                self._introduce(session, request.op, request.key)
+            elif request.op == frames.W and not request.ident:
+                _sample_clock(session, request.now_us, now_ns)
             elif self.state is State.NOT_MEMBER:
                 self._shell.log(
                     "info",
@@ -226,20 +223,20 @@ class Requests:
             elif not (self.state in _DEFERS and self._defer(session, request, now_ns)):
                 self._reject(session, request)
 
-    def _defer(self, session: ClientSession, request: Request, now_ns: int) -> bool:
+    def _defer(self, session: ClientSession, request: ClientRequest, now_ns: int) -> bool:
         if len(self.deferred) >= self._deferred_max:
             self._counters["held_back_full"] += 1
             return False
         self.deferred.append((session, request, now_ns))
         return True
 
-    def _reject(self, session: ClientSession, request: Request) -> None:
+    def _reject(self, session: ClientSession, request: ClientRequest) -> None:
         """Reject or redirect a request that this node cannot serve."""
-        op, _wait, _lease, ident, key = request
+        op = request.op
         if op in _ACQUIRE_OPS or op == frames.INSPECT:
             self._counters["not_leading"] += 1
             encode = frames.encode_busy if op == frames.ACQUIRE else frames.encode_not_leading
-            self._output.append(session, encode(ident, frames.reply_key(op, key)))
+            self._output.append(session, encode(request.ident, request.key))
             if self.leader_address is not None:
                 self._output.append(session, frames.encode_leader(self.leader_address))
         else:
@@ -268,7 +265,7 @@ class Requests:
             self._output.append(session, self.members)
 
 
-def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
+def _sample_clock(session: ClientSession, client_us: int, read_ns: int) -> None:
     """Learn the client's clock offset from a `W` with owner 0, which gets no response.
 
     Followers need it too. After a leader change, a burst delays every repeated request, so the repeats alone
@@ -277,7 +274,6 @@ def _sample_clock(session: ClientSession, tail: bytes, read_ns: int) -> None:
     session.reads_denied = True
     if session.liveness == UNCHECKABLE:
         session.liveness = ANSWERING
-    client_us = frames.split_w(tail)[3]
     session.age_ns(client_us, client_us, read_ns)
 
 

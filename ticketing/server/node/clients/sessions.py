@@ -38,9 +38,9 @@ class SessionTable:
 
     def end(self, session: ClientSession, last: bytes) -> None:
         """Close a session from this side: send its pending responses, then `last`, then EOF."""
-        if session.out and not (self._output.mute or session.withdrawn):
+        if session.out.data() and not (self._output.mute or session.withdrawn):
             self._output.replace_stale_grants(session)
-            self._shell.write(session, b"".join(session.out))
+            self._shell.write(session, session.out.data())
             if not session.unreachable:
                 session.out.clear()
         # Anything left in `out` was never sent, so the lock manager releases the grants in it.
@@ -67,6 +67,6 @@ class SessionTable:
         for session in (*self.ready, *self.opening):
             if not session.ended:
                 self._output.replace_stale_grants(session)
-                pending = b"" if self._output.mute or session.withdrawn else b"".join(session.out)
+                pending = b"" if self._output.mute or session.withdrawn else session.out.data()
                 session.out.clear()
                 self.finish(session, pending + last)

@@ -7,7 +7,7 @@ import pytest
 from tests.server.locks.manager.steps import release, take
 from ticketing.protocol import frames
 from ticketing.protocol.rights import Rights
-from ticketing.server.node.request_decoder import RequestDecoder
+from ticketing.server.wire import RequestDecoder
 
 
 def npm(key, wait=0):
@@ -16,8 +16,8 @@ def npm(key, wait=0):
 
 def send(harness, client, data):
     """Send what a node decodes from these bytes, and return the first byte and the text of each reply."""
-    for op, wait, lease, owner, key in RequestDecoder().feed(data):
-        harness.lock_manager.acquire(client, op, wait, lease, owner, key, harness.now)
+    for request in RequestDecoder().feed(data):
+        harness.lock_manager.acquire(client, request, harness.now)
     return answers(harness, client)
 
 

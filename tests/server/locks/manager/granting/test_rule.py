@@ -11,6 +11,7 @@ from ticketing.server.locks.controls import Controls, Pause
 from ticketing.server.locks.manager.granting import nested_requests
 from ticketing.server.locks.manager.manager import ManagerLimits
 from ticketing.server.locks.manager.session import ANSWERING
+from ticketing.server.wire import ClientRequest
 
 # --- readers
 
@@ -125,8 +126,8 @@ def test_conflict_names_the_limit_in_use(stage, used, asked, other_limits, named
 
 
 def test_unknown_option_is_unsupported(harness, client):
-    tail = frames.W_OPTIONS.pack(0, 0, 0) + b"k\rz"
-    harness.lock_manager.acquire(client, frames.W, 1, 1, OWNER + 1, tail, harness.now)
+    request = ClientRequest(frames.W, b"k", OWNER + 1, 1, 1, options=b"z")
+    harness.lock_manager.acquire(client, request, harness.now)
     assert replies(harness, client) == ["U1"]
 
 

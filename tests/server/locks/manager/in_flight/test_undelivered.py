@@ -66,7 +66,7 @@ def test_grant_of_an_earlier_term_is_never_released_as_undelivered() -> None:
     harness = Harness(table=table)
     (a,) = clients("a")
     # This process's previous manager buffered the reply in the same iteration.
-    a.out.append(frames.encode_granted(1_000, OWNER + 1, b"k"))
+    a.out.add(frames.encode_granted(1_000, OWNER + 1, b"k"))
     harness.end(a)
     assert not harness.lock_manager.proposals.has_pending
 

@@ -1,6 +1,5 @@
 """Encodes replies into session buffers, and counts them."""
 
-from collections.abc import Sequence
 from typing import Final
 
 from ticketing.common.units import MS
@@ -29,16 +28,9 @@ class Replies:
         if not 0 <= waited_ms <= WAITED_MS_MAX:
             waited_ms = 0  # reporting too little only shortens the client's view of its lease
         if waiter.op == frames.ACQUIRE:
-            frame = frames.encode_granted(token, waiter.owner, key)
-        else:
-            frame = frames.encode_granted_waited(token, waiter.owner, waited_ms, key)
-        session = waiter.session  # Hot path: `send`, without the call.
-        self._stats.counters[reason] += 1
-        if not session.ended:
-            session.out.append(frame)
-            if not session.queued:
-                session.queued = True
-                self._dirty.append(session)
+            self.send(waiter.session, frames.encode_granted(token, waiter.owner, key), reason)
+        elif self._begin(waiter.session, reason):
+            waiter.session.out.add_granted(token, waiter.owner, waited_ms, key)
 
     def permit(self, waiter: Waiter, held: LockRecord, waited_ms: int, reason: str) -> None:
         """Reply `P`, or `Y` for several permits."""
@@ -128,7 +120,7 @@ class Replies:
     def _explain(self, session: ManagerSession, explanation: bytes) -> None:
         """The reply must follow at once, because only that lists the session in `dirty`."""
         if explanation and session.reads_explanations and not session.ended:
-            session.out.append(explanation)
+            session.out.add(explanation)
 
     def not_leading(self, waiter: Waiter, key: bytes) -> None:
         """Reply `V`, or `B` to a legacy client, which does not know `V`."""
@@ -143,24 +135,20 @@ class Replies:
             self.send(request.session, frames.encode_not_held(request.ident, request.key), "not_held")
         elif request.kind == EXTEND:
             self.send(request.session, frames.encode_extended(request.ident, request.key), "extended")
-        else:
-            reason = "cancelled" if request.kind == CANCEL else "released"
-            self.send(request.session, frames.encode_released(request.ident, request.key), reason)
+        elif self._begin(request.session, "cancelled" if request.kind == CANCEL else "released"):
+            request.session.out.add_released(request.ident, request.key)
 
     def send(self, session: ManagerSession, frame: bytes, reason: str) -> None:
         """Write any frame."""
+        if self._begin(session, reason):
+            session.out.add(frame)
+
+    def _begin(self, session: ManagerSession, reason: str) -> bool:
+        """Count a reply, and return whether its session can still get it. The caller must then write it."""
         self._stats.counters[reason] += 1
-        if not session.ended:
-            session.out.append(frame)
-            if not session.queued:
-                session.queued = True
-                self._dirty.append(session)
-
-
-def grants_in(out: Sequence[bytes]) -> list[tuple[int, bytes]]:
-    """Return (fencing token, key) for each grant among unsent reply frames.
-
-    Decoding the buffer when a session ends avoids a separate record per grant, which could go stale.
-    """
-    grants = [frames.grant_in(frame) for frame in out]
-    return [(grant[0], grant[2]) for grant in grants if grant is not None]
+        if session.ended:
+            return False
+        if not session.queued:
+            session.queued = True
+            self._dirty.append(session)
+        return True
