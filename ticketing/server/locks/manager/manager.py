@@ -268,7 +268,7 @@ class LockManager:
             if held.plain:
                 if state is None and now_ns >= self.pauses.guess_until_ns:  # Nobody waits or may return.
                     proposed = self._commands.propose_end(
-                        self.keys.activate(key), held, None, request, now_ns
+                        self.keys.add(key, False), held, None, request, now_ns
                     )
                 else:
                     proposed = self._scheduler.propose_end(

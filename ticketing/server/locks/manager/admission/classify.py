@@ -37,7 +37,9 @@ class Admission:
         self._keys = keys
         self._groups = groups
         self._pauses = pauses
+        self._paused_keys = pauses.keys
         self._renewals = renewals
+        self._renewing = renewals.by_key
         self._controls = keys.controls
         self._controlled = controlled
         self._cancelling = cancellations.in_flight
@@ -51,19 +53,20 @@ class Admission:
     def admit(self, waiter: Waiter, key: bytes, now_ns: int, age_ns: int = 0) -> None:
         """Handle an acquire whose fields are in range. `age_ns` is the time that it has already waited elsewhere."""
         owner_id, rights, by_token = waiter.owner_id, waiter.session.rights, self._cancelled_by_token
+        # Most of the dicts here are usually empty, which is faster to test than a key.
         # A cancel in flight counts as applied, because `T` is a true reply in both cases.
         if (
-            owner_id in self._cancelled
-            or owner_id in self._cancelling
+            (self._cancelled and owner_id in self._cancelled)
+            or (self._cancelling and owner_id in self._cancelling)
             or (by_token and rights.name in by_token and owner_id in by_token[rights.name].owners)
         ):
             self._refusals.cancelled(waiter, key)
             return
         held_back = False
-        if self._renewals.by_key:
+        if self._renewing:
             if age_ns:
                 self._renewals.renewed(waiter, key)
-            held_back = key in self._renewals.by_key
+            held_back = key in self._renewing
         controls = self._controls
         if waiter.group is not None:
             controlled = controls.any or waiter.group.needs_pool
@@ -87,14 +90,18 @@ class Admission:
             return
         keys, groups = self._keys, self._groups
         held = self._held.get(key)
-        shared = held is None and (key in self._held.semaphores or key in groups.pending)
-        contended = held is not None or shared or key in keys.states or key in self._pauses.keys
+        semaphores, pending, paused = self._held.semaphores, groups.pending, self._paused_keys
+        shared = held is None and (
+            (len(semaphores) > 0 and key in semaphores) or (len(pending) > 0 and key in pending)
+        )
+        contended = held is not None or shared or key in keys.states or (len(paused) > 0 and key in paused)
         contended = contended or controlled or held_back
         if contended and held is None and (limit := groups.conflict(key, None)) is not None:
             self._refusals.conflict(waiter, key, limit, age_ns)
             return
         # Sharing the holder's key object saves memory when many keys have one waiter each.
-        state = keys.activate(held.key if held is not None and held.key == key else key, held is None)
+        key = held.key if held is not None and held.key == key else key
+        state = keys.activate(key, held is None) if contended else keys.add(key, True)
         # Revoking a free key activates it even beyond the limit, so an existing state does not imply admission.
         new_key = not contended or not (
             held or shared or state.first or state.try_waiter or state.grantee or state.in_flight == RESERVED

@@ -42,11 +42,13 @@ class ActiveKeys:
 
     def activate(self, key: bytes, free: bool = False) -> ActiveKey:
         """Return the key's state, creating it if necessary."""
-        state = self.states.get(key)
-        if state is None:
-            state = self.states[key] = ActiveKey(key, free)
-            if free:
-                self.free_count += 1
+        return self.states.get(key) or self.add(key, free)
+
+    def add(self, key: bytes, free: bool) -> ActiveKey:
+        """Create the state of a key that is known to have none."""
+        state = self.states[key] = ActiveKey(key, free)
+        if free:
+            self.free_count += 1
         return state
 
     def set_free(self, state: ActiveKey, free: bool) -> None:
