@@ -176,7 +176,10 @@ class Iteration:
             if message is not encoded:
                 encoded = message
                 frame = encode_frame(_RAFT, member.domain_tag, raft_messages.encode(message))
-            self._peers.send_frame(recipient.incarnation, frame)
+            if type(message) is raft_messages.AppendReply:
+                self._peers.acknowledge(recipient.incarnation, frame)
+            else:
+                self._peers.send_frame(recipient.incarnation, frame)
         entries = output.committed
         again = self._applier.apply(member, leadership.leader, entries, now_ns) if entries else False
         if output.role_changed or member.state.applied_term != leadership.synced_term:

@@ -243,6 +243,8 @@ class Node:
             PeerKind.MOVES: lambda f: self.addresses.receive_moves(f.peer, f.payload, f.now_ns),
             PeerKind.QUEUES: lambda f: leadership.summary_received(decode_summary(f.payload), f.now_ns),
             PeerKind.SAVING: lambda f: self._stopped.receive(f.peer.facts.incarnation, f.payload),
+            PeerKind.MARKER: lambda f: self.peers.marker_received(f.peer, f.link, f.payload),
+            PeerKind.ECHO: lambda f: self.peers.echo_received(f.peer, f.link, f.payload),
             PeerKind.HISTORY: lambda f: self.history_peers.receive(f.peer.facts.incarnation, f.payload),
         }
 

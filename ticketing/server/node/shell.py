@@ -16,8 +16,7 @@ from ticketing.server.node.state_files import LeaseBound
 class Link:
     """One end of a peer connection.
 
-    After the handshake only the dialer sends. The shell creates links and may subclass this class; the node sets the
-    fields.
+    The shell creates links and may subclass this class; the node sets the fields.
     """
 
     __slots__ = ("address", "inbound", "logic", "purpose")

@@ -1,6 +1,6 @@
 """Peer link framing: a big-endian u32 length, one kind byte, and the payload.
 
-After the handshake a link carries frames in one direction only, from the dialler to the acceptor.
+After the handshake the dialler sends every kind of frame, and the acceptor at most the acknowledgements of appends.
 """
 
 import struct
@@ -47,6 +47,8 @@ class PeerKind(IntEnum):
     HISTORY = 18
     CONTROLS = 19
     REVOKED = 20
+    MARKER = 21
+    ECHO = 22
 
 
 def encode_frame(kind: int, payload: bytes = b"", rest: bytes = b"") -> bytes:

@@ -2,15 +2,21 @@
 
 Every process dials every peer address. It sends on the links that it dialled (outbound) and receives on those that
 it accepted (inbound). Peers are keyed by incarnation, which a process has even before it gets a node id.
+
+The one exception is the acknowledgement of an append, which can return on the leader's own link (the *reply link*).
+design/architecture.md#reply-links has the invariants.
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
-from typing import Protocol
+from typing import Final, Protocol
+
+import msgspec
 
 from ticketing.common.units import MS, SECOND
-from ticketing.server.node.peers.framing import FrameDecoder, encode_frame
+from ticketing.protocol.releases import FINISHED
+from ticketing.server.node.peers.framing import FrameDecoder, PeerKind, encode_frame
 from ticketing.server.node.peers.handshake import (
     ACCEPTOR,
     DIALLER,
@@ -34,8 +40,8 @@ ONE_WAY_NS = 1 * SECOND
 SNAPSHOT_IDLE_NS = 12 * SECOND
 """The idle limit of an inbound snapshot link.
 
-Other inbound links close after SILENT_NS, since every peer probes clocks once a second. An acceptor never writes,
-so without these limits TCP would not notice a dead peer.
+Other inbound links close after SILENT_NS, since every peer probes clocks once a second. An acceptor may never
+write, so without these limits TCP would not notice a dead peer.
 """
 INBOUND_MAX = 64
 """The limit on authenticated inbound links."""
@@ -49,6 +55,9 @@ BUFFERED_MAX = 8 << 20
 """The send buffer limit per peer. Messages beyond it are dropped, as on a lossy link."""
 
 PEER = "peer"
+
+_RAFT: Final[int] = PeerKind.RAFT.value
+_decode_marker = msgspec.msgpack.Decoder(int).decode
 
 
 class PeerHost(LinkHost, Protocol):
@@ -132,7 +141,7 @@ class Target:
 class LinkState:
     """The state of one link, stored in `Link.logic`."""
 
-    __slots__ = ("decoder", "handshake", "has_message", "heard_ns", "peer", "since_ns", "target")
+    __slots__ = ("decoder", "handshake", "has_message", "heard_ns", "paired", "peer", "since_ns", "target")
 
     def __init__(self, target: Target | None, since_ns: int) -> None:
         self.target = target
@@ -143,6 +152,8 @@ class LinkState:
         self.heard_ns = since_ns
         self.has_message = False
         """At least one complete message has arrived."""
+        self.paired: Link | None = None
+        """On an outbound link: the inbound link on which the peer last asked to use this one as its reply link."""
 
 
 class Peers:
@@ -165,6 +176,9 @@ class Peers:
         """The number of authenticated inbound links, by incarnation."""
         self._snapshots: dict[Link, None] = {}
         """Outbound snapshot links."""
+        self._reply_links: dict[int, Link] = {}
+        """The inbound links on which the echo of the current marker has arrived, by incarnation."""
+        self._marker = 0
         self.heard_ns: dict[int, int] = {}
         """The last time that each linked incarnation sent anything."""
         self.counters: dict[str, int] = {"links_refused": 0, "frames_lost": 0, "handshakes_failed": 0}
@@ -301,7 +315,7 @@ class Peers:
         if peer is None or decoder is None:
             return
         if not link.inbound:
-            self._fail(link, state, "the peer sent data on a send-only link", now_ns)
+            self._acknowledgements(link, state, peer, decoder, data, now_ns)
             return
         self.heard_ns[peer.facts.incarnation] = state.heard_ns = now_ns
         for kind, payload in decoder.feed(data):
@@ -310,6 +324,25 @@ class Peers:
             if link not in self._inbound:
                 return  # that message closed the link, so ignore the rest
         if decoder.failure:
+            self._fail(link, state, decoder.failure, now_ns)
+
+    def _acknowledgements(
+        self, link: Link, state: LinkState, peer: LinkPeer, decoder: FrameDecoder, data: bytes, now_ns: int
+    ) -> None:
+        """Process bytes received on an outbound link."""
+        target, paired = state.target, state.paired
+        if target is None or paired is None:
+            self._fail(link, state, "the peer sent data on a send-only link", now_ns)
+            return
+        for kind, payload in decoder.feed(data):
+            if target.link is not link:
+                return  # an earlier message closed the link, so ignore the rest
+            if kind != _RAFT:
+                self._fail(link, state, "the peer sent more than acknowledgements on a reply link", now_ns)
+            elif paired in self._inbound:
+                self.heard_ns[peer.facts.incarnation] = now_ns
+                self._receiver.peer_message(peer, link, kind, payload, now_ns)
+        if decoder.failure and target.link is link:
             self._fail(link, state, decoder.failure, now_ns)
 
     def _handshake(
@@ -387,6 +420,7 @@ class Peers:
     def _count_inbound(self, peer: LinkPeer, change: int) -> None:
         """Adjust a peer's inbound link count by `change`."""
         incarnation = peer.facts.incarnation
+        self._reply_links.pop(incarnation, None)
         count = self._inbound_counts.get(incarnation, 0) + change
         if count > 0:
             self._inbound_counts[incarnation] = count
@@ -479,6 +513,7 @@ class Peers:
         if self._own.get(incarnation) is not target:
             return  # the peer still has an outbound link at another address
         del self._own[incarnation]
+        self._stop_using_reply_links()
         self._listener.peer_down(peer)
         if incarnation in self._inbound_counts:
             self._listener.peer_parted(peer)
@@ -500,6 +535,7 @@ class Peers:
 
     def send_or_close(self, incarnation: int, kind: int, payload: bytes) -> None:
         """Send a message that no later one may overtake. The caller begins each new link with its content."""
+        self._stop_using_reply_links()
         if not self.send(incarnation, kind, payload):
             self.dismiss(lambda facts: facts.incarnation == incarnation, self._shell.elapsed_ns())
 
@@ -508,11 +544,42 @@ class Peers:
         target = self._own.get(incarnation)
         if target is None or target.link is None:
             return False
-        if self._shell.buffered(target.link) > BUFFERED_MAX:
+        return self._send_on(target.link, frame)
+
+    def _send_on(self, link: Link, frame: bytes) -> bool:
+        if self._shell.buffered(link) > BUFFERED_MAX:
             self.counters["frames_lost"] += 1
             return False
-        self._shell.send(target.link, frame)
+        self._shell.send(link, frame)
         return True
+
+    # --- reply links
+
+    def acknowledge(self, incarnation: int, frame: bytes) -> None:
+        """Send the acknowledgement of an append on the reply link. Without one, send it as usual and ask for one."""
+        link = self._reply_links.get(incarnation)
+        if link is not None:
+            self._send_on(link, frame)
+        elif self.send_frame(incarnation, frame) and incarnation in self._inbound_counts:
+            peer = self._own[incarnation].peer
+            if peer is not None and peer.facts.cluster_version >= FINISHED:
+                self.send(incarnation, PeerKind.MARKER, msgspec.msgpack.encode(self._marker))
+
+    def marker_received(self, peer: LinkPeer, link: Link, payload: bytes) -> None:
+        """Allow a peer's acknowledgements on our link to it, and confirm that its earlier frames have arrived."""
+        marker, target = _decode_marker(payload), self._own.get(peer.facts.incarnation)
+        if peer.purpose == PEER and target is not None and target.link is not None:
+            target.link.logic.paired = link
+            self.send(peer.facts.incarnation, PeerKind.ECHO, msgspec.msgpack.encode(marker))
+
+    def echo_received(self, peer: LinkPeer, link: Link, payload: bytes) -> None:
+        """Use this link for acknowledgements, unless something that they must not overtake followed the marker."""
+        if _decode_marker(payload) == self._marker and peer.purpose == PEER:
+            self._reply_links[peer.facts.incarnation] = link
+
+    def _stop_using_reply_links(self) -> None:
+        self._marker += 1
+        self._reply_links.clear()
 
     # --- status
 
