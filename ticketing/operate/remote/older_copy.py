@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 
 from ticketing.common.advice import Prose, cmd
 from ticketing.common.inputs.layout import ADMIN_FILE
-from ticketing.operate.config.identity import lacks_finish
+from ticketing.operate.config.finished import lacks_finish
 from ticketing.operate.config.load import LoadedNode
 from ticketing.operate.config.stored_form import takes_keys
 from ticketing.operate.console.errors import CommandFailed, ExitCode
