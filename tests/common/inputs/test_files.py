@@ -1,5 +1,7 @@
 import subprocess
 import sys
+import tomllib
+from unittest import mock
 
 import pytest
 
@@ -86,3 +88,13 @@ def test_another_encoding_is_refused_with_the_remedy(tmp_path, encoding):
     path.write_text('token = "caf\u00e9"\n', encoding)
     with pytest.raises(ConfigError, match="is not UTF-8 text; save it as UTF-8"):
         read_toml(path)
+
+
+def test_text_is_parsed_once_and_each_reader_gets_its_own_tables(tmp_path, monkeypatch):
+    monkeypatch.setattr(tomllib, "loads", loads := mock.Mock(wraps=tomllib.loads))
+    path = tmp_path / "node.toml"
+    path.write_text(f"# {tmp_path}\n[[nodes]]\nports = [1]\n")
+    read_toml(path).data["nodes"][0]["ports"].append(2)
+    assert (read_toml(path).data, loads.call_count) == ({"nodes": [{"ports": [1]}]}, 1)
+    path.write_text(path.read_text().replace("[1]", "[3]"))
+    assert read_toml(path).data == {"nodes": [{"ports": [3]}]}

@@ -91,6 +91,7 @@ def parse_addresses(texts: str | Iterable[str], *, default_port: int = CLIENT_PO
     return tuple(dict.fromkeys(str(parse_address(item, default_port=default_port)) for item in items))
 
 
+@functools.lru_cache(maxsize=256)
 def canonical_host(host: str) -> str:
     """Normalize a host name or IP address (IPv6 with or without brackets), or raise `ValueError`."""
     bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host

@@ -1,5 +1,6 @@
 """Read configuration and token files within a fixed size limit."""
 
+import functools
 import re
 import tomllib
 from pathlib import Path
@@ -16,6 +17,7 @@ NO_SECRET = (
 )
 _LONG_DOTTED_KEY = r"""(?m)(?:^|[{,])[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){100}"""
 """tomllib needs quadratic memory for one of these."""
+_REMEMBERED_CHARS_MAX = 1 << 15
 
 
 def reason(error: OSError) -> str:
@@ -45,7 +47,7 @@ def read_text(path: Path) -> str:
 
 def with_plain_newlines(text: str) -> str:
     """Turn each CRLF and CR into LF."""
-    return re.sub(r"\r\n?", "\n", text)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_secret_file(path: Path) -> tuple[str, str]:
@@ -78,14 +80,32 @@ def only_secret(text: str) -> str:
 
 def parse_toml(path: Path, text: str) -> dict[str, Any]:
     """Parse the text of `path`. Raise `ConfigError`, with the line number, if it is not valid TOML."""
-    too_deep = config_error("is nested too deeply; check that this is the right file", file=path)
-    if re.search(_LONG_DOTTED_KEY, text):
-        raise too_deep
     try:
-        return tomllib.loads(text)
+        table: dict[str, Any] = (
+            _copy(_remembered(text)) if len(text) <= _REMEMBERED_CHARS_MAX else _parse(text)
+        )
     except RecursionError:
-        raise too_deep from None
+        raise config_error("is nested too deeply; check that this is the right file", file=path) from None
     except ValueError as error:  # Includes integers with too many digits.
         line = re.search(r"at line (\d+)", str(error))
         problem = Problem(path, "", f"is not valid TOML: {error}", int(line[1]) if line else 0)
         raise ConfigError([problem]) from None
+    return table
+
+
+def _parse(text: str) -> dict[str, Any]:
+    # Counting the dots saves compiling the pattern.
+    if any(line.count(".") >= 100 for line in text.split("\n")) and re.search(_LONG_DOTTED_KEY, text):
+        raise RecursionError
+    return tomllib.loads(text)
+
+
+_remembered = functools.lru_cache(maxsize=32)(_parse)
+"""A command that changes a cluster reads each file dozens of times. The key is the text, so no result is stale."""
+
+
+def _copy(value: Any) -> Any:
+    """Copy the tables and arrays, which a caller may change."""
+    if isinstance(value, dict):
+        return {key: _copy(item) for key, item in value.items()}
+    return [_copy(item) for item in value] if isinstance(value, list) else value
