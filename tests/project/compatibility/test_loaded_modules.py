@@ -32,6 +32,17 @@ COMMANDS = (
     "locks list",
     "node list",
 )
+UNUSED = {
+    "status": {"pydantic", "statistics"},
+    "token list --dir .": {
+        "pydantic",
+        "ticketing.client",
+        "ticketing.operate.credentials.rollout",
+        "ticketing.operate.credentials.survey",
+        "ticketing.operate.remote",
+    },
+}
+"""Slow modules that a command must not load."""
 
 
 def loaded(program, source, folder):
@@ -66,3 +77,12 @@ async def test_no_more_modules_than_in_the_last_release(make_cluster):
         if len(now) > len(before):
             grown[program] = f"{len(now) - len(before)} more, among {sorted(now - before)}"
     assert not grown, "\n".join(f"{program}: {modules}" for program, modules in grown.items())
+
+
+async def test_commands_do_not_load_what_only_others_use(make_cluster):
+    cluster = make_cluster(1)
+    cluster.start()
+    await cluster.wait_healthy(60)
+    for command, unused in UNUSED.items():
+        program = f"from ticketing.cli.main import main\nassert main({command.split()}) == 0"
+        assert not loaded(program, PROJECT, cluster.folder) & unused, command

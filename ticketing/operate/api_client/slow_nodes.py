@@ -5,7 +5,6 @@ alert TicketingLeaderSlow compares the same times, but does not ask whether the 
 """
 
 from collections.abc import Iterator, Sequence
-from statistics import median
 
 from ticketing.common.advice import cmd
 from ticketing.operate.api_client.details import BUSY_WARNING
@@ -59,7 +58,7 @@ def slow_follower_findings(leader: NodeStatus, statuses: Sequence[NodeStatus]) -
         if status.place == leader.place or status.place not in times_ms or len(own_ms) < 2:
             continue
         time_ms, fastest_ms = times_ms[status.place], min(times_ms.values())
-        if is_much_slower(time_ms, max(fastest_ms, median(own_ms))):
+        if is_much_slower(time_ms, max(fastest_ms, _median(own_ms))):
             problem = (
                 f"the follower {status.place} keeps stalling: in the last minute it answered the other nodes"
                 f" in {time_ms:.0f} ms, and the fastest node in {fastest_ms:.1f} ms"
@@ -87,5 +86,11 @@ def _majority_times_ms(leader: NodeStatus, statuses: Sequence[NodeStatus]) -> di
         reported = (status.raft.member(voter.place).response_ms for status in statuses)
         measured = [ms for ms in reported if ms is not None]
         if len(measured) > WITNESS_SHARE * len(leader.raft.voters):
-            times_ms[voter.place] = median(measured)
+            times_ms[voter.place] = _median(measured)
     return times_ms
+
+
+def _median(values: Sequence[float]) -> float:
+    """Return the median. `statistics` is too slow to import for every `status`."""
+    ordered, middle = sorted(values), len(values) // 2
+    return (ordered[middle] + ordered[~middle]) / 2
