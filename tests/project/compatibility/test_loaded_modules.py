@@ -86,3 +86,8 @@ async def test_commands_do_not_load_what_only_others_use(make_cluster):
     for command, unused in UNUSED.items():
         program = f"from ticketing.cli.main import main\nassert main({command.split()}) == 0"
         assert not loaded(program, PROJECT, cluster.folder) & unused, command
+
+
+def test_guard_of_a_job_does_not_load_typing(tmp_path):
+    """The guard is a second interpreter, and the job waits for it."""
+    assert "typing" not in loaded("import ticketing.cli.locking.job_guard", PROJECT, tmp_path)
