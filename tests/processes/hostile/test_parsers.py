@@ -7,8 +7,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.processes.hostile.mutation import mutate
 from tests.processes.hostile.parsers import EXAMPLES, PARSERS
+from tests.support.mutation import mutate
 from ticketing.server.node.peers.framing import FrameDecoder, PeerKind, encode_frame
 
 MUTATIONS = 60

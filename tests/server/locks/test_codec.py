@@ -5,13 +5,15 @@ from hypothesis import strategies as st
 
 from tests.support.released_commands import encode_as_released
 from ticketing.server.locks.codec import (
+    COMPACT_FORMAT,
     ENTRY_OVERHEAD_MAX,
+    LIST_FORMAT,
     UnknownEntry,
     decode_commands,
     encode_commands,
     size_of,
 )
-from ticketing.server.locks.commands import FORMAT, Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
 
 NUMBERS = st.integers(0, (1 << 64) - 1)
 TOKENS = st.integers(0, (1 << 62) - 1)
@@ -41,10 +43,10 @@ CHANGE = ChangeOwner(b"k", 0, 1 << 63, 60, 1_700_000_000_000, "p@h:1")
 
 
 @pytest.mark.costly
-@given(st.lists(COMMANDS, max_size=8))
+@given(st.lists(COMMANDS, max_size=8), st.booleans())
 @settings(max_examples=100)
-def test_entry_round_trip(commands: list[LockCommand]) -> None:
-    data = encode_commands(commands)
+def test_entry_round_trip(commands: list[LockCommand], compact: bool) -> None:
+    data = encode_commands(commands, compact)
     assert decode_commands(data) == commands
     assert decode_commands(memoryview(data)) == commands
 
@@ -53,7 +55,8 @@ def test_entry_round_trip(commands: list[LockCommand]) -> None:
 @settings(max_examples=100)
 def test_size_of_is_an_upper_bound(commands: list[LockCommand], times: int) -> None:
     commands = commands * times
-    assert len(encode_commands(commands)) <= ENTRY_OVERHEAD_MAX + sum(map(size_of, commands))
+    for compact in (False, True):
+        assert len(encode_commands(commands, compact)) <= ENTRY_OVERHEAD_MAX + sum(map(size_of, commands))
 
 
 @pytest.mark.parametrize(
@@ -82,27 +85,28 @@ def test_size_of_is_an_upper_bound(commands: list[LockCommand], times: int) -> N
     ids=["change", "extend", "cancel", "revoke"],
 )
 def test_size_of_holds_for_the_largest_values(command: LockCommand) -> None:
-    assert len(encode_commands([command] * 100)) <= ENTRY_OVERHEAD_MAX + 100 * size_of(command)
+    for compact in (False, True):
+        assert len(encode_commands([command] * 100, compact)) <= ENTRY_OVERHEAD_MAX + 100 * size_of(command)
 
 
 def test_size_of_is_tight_for_typical_commands() -> None:
-    assert size_of(CHANGE) <= len(msgspec.msgpack.encode(CHANGE)) + 40
+    assert size_of(CHANGE) <= len(encode_commands([CHANGE])) + 40
 
 
 def test_an_entry_begins_with_its_format() -> None:
-    assert encode_commands([CHANGE])[0] == FORMAT
+    assert encode_commands([CHANGE])[0] == LIST_FORMAT
 
 
 @pytest.mark.parametrize(
     "data",
     [
         b"",
-        bytes((FORMAT + 1,)) + encode_commands([CHANGE])[1:],
+        bytes((COMPACT_FORMAT + 1,)) + encode_commands([CHANGE])[1:],
         bytes((0,)) + encode_commands([CHANGE])[1:],
-        bytes((FORMAT,)),
-        bytes((FORMAT,)) + msgspec.msgpack.encode([[9, b"k", 0]]),
-        bytes((FORMAT,)) + msgspec.msgpack.encode([[1, b"k", "zero"]]),
-        bytes((FORMAT,)) + msgspec.msgpack.encode({"turn": 1}),
+        bytes((LIST_FORMAT,)),
+        bytes((LIST_FORMAT,)) + msgspec.msgpack.encode([[9, b"k", 0]]),
+        bytes((LIST_FORMAT,)) + msgspec.msgpack.encode([[1, b"k", "zero"]]),
+        bytes((LIST_FORMAT,)) + msgspec.msgpack.encode({"turn": 1}),
         encode_commands([CHANGE])[:-1],
         encode_commands([CHANGE]) + b"\x00",
     ],

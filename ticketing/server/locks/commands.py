@@ -4,39 +4,29 @@ The commands of one leader iteration share a log entry, or several entries if th
 order, and a command whose condition fails does not affect the others.
 """
 
-from typing import Final
+from typing import Annotated, final
 
 import msgspec
 
-FORMAT = 1
-"""The encoding version. A node must read its own version and the previous one."""
-
-ANY_RENEWAL: Final = -1
-UNKNOWN_WAIT: Final = -1
-"""The `waited_ms` of a grant that came in a snapshot, or whose entry in a saved log lacks the field."""
+from ticketing.server.locks.change import ANY_RENEWAL as ANY_RENEWAL
+from ticketing.server.locks.change import UNKNOWN_WAIT as UNKNOWN_WAIT
+from ticketing.server.locks.change import ChangeOwner as ChangeOwner
 
 
-class ChangeOwner(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Atomically ends the current grant of a key and makes the next one.
-
-    `expect` is the fencing token that must hold the key, or 0 if the key must be free. An expiry also names the
-    `renewal` it saw, so that it cannot end an extended lease. With `owner` 0 the key becomes free.
-    """
+@final
+class PackedChange(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
+    """A `ChangeOwner` in MessagePack. Only the codec uses it."""
 
     key: bytes
     expect: int
-    owner: int = 0
+    owner: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """Compiled code keeps it in an unsigned machine word."""
     lease: int = 0
-    """Whole seconds, 1..250."""
     wall_ms: int = 0
-    """The leader's Unix time in milliseconds, for display only."""
     name: str = ""
-    """The new holder's `holder_label`."""
     renewal: int = ANY_RENEWAL
     by: str = ""
-    """The `holder_label` of a client that releases another's grant, for the history."""
     waited_ms: int = UNKNOWN_WAIT
-    """How long the new holder's call waited, for the history."""
 
 
 class Extend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -53,11 +43,21 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     owners: tuple[int, ...]
 
 
-class Revoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
+class Revoke(msgspec.Struct, frozen=True, gc=False):
     """An operator's `ChangeOwner`. `command_id` makes it idempotent, and every node that applies it audits it."""
 
     command_id: str
     change: ChangeOwner
+    who: str
+    why: str
+
+
+@final
+class PackedRevoke(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
+    """A `Revoke` in MessagePack. Only the codec uses it."""
+
+    command_id: str
+    change: PackedChange
     who: str
     why: str
 
@@ -104,6 +104,6 @@ class RaiseTokens(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False
     floor: int
 
 
-LockCommand = (
-    ChangeOwner | Extend | Cancel | Revoke | Grant | GrantAnyLimit | GrantWeighted | GrantPooled | RaiseTokens
-)
+_PackedAsItIs = Extend | Cancel | Grant | GrantAnyLimit | GrantWeighted | GrantPooled | RaiseTokens
+LockCommand = ChangeOwner | Revoke | _PackedAsItIs
+PackedCommand = PackedChange | PackedRevoke | _PackedAsItIs

@@ -159,7 +159,7 @@ class HeldKeys:
         before.newer = after
         after.older = before
         held.older = held.newer = DETACHED
-        if SEPARATOR in held.label:
+        if self.by_token_name and SEPARATOR in held.label:
             add_count(self.by_token_name, held.token_name, -len(held.stored_keys) * held.weight)
 
     def add_group(self, held: GroupRecord) -> None:

@@ -4,13 +4,16 @@ Each record is in two intrusive circular lists with sentinels: token order and e
 take constant time. A removed record links to `DETACHED`, so reference counting frees it at once.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ticketing.common.native import mypyc_attr
 from ticketing.common.units import SECOND
 from ticketing.protocol.fields import SHARED, slots_in
 from ticketing.server.locks.commands import UNKNOWN_WAIT
 from ticketing.server.locks.token_names import NOTE_SEPARATOR, SEPARATOR
+
+if TYPE_CHECKING:
+    from mypy_extensions import u64
 
 EARLIEST_NS: Final = -(1 << 62)
 """Earlier than every timestamp. A timestamp can be negative, because a grant can predate this machine's boot."""
@@ -43,7 +46,7 @@ class LockRecord:
         key: bytes,
         token: int,
         renewal: int,
-        owner: int,
+        owner: u64,
         label: str,
         lease: int,
         granted_wall_ms: int,

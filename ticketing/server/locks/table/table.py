@@ -10,8 +10,6 @@ from collections.abc import Container
 from itertools import islice
 from typing import Final, NamedTuple
 
-from msgspec.structs import astuple
-
 from ticketing.common.units import NEVER_NS, SECOND
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
 from ticketing.server.locks.commands import (
@@ -73,8 +71,6 @@ class Revocation(NamedTuple):
 
 _LAST_TOKEN: Final = TOKEN_LIMIT - 1
 """mypyc keeps this number in a machine word, but would box both sides of a comparison with the limit itself."""
-_fields_of: Final = astuple
-"""Compiled code finds each field of a struct by its name, so one call for all of them is faster."""
 _NO_KEYS: frozenset[bytes] = frozenset()
 
 
@@ -155,38 +151,38 @@ class LockTable:
         return True
 
     def _change_owner(self, change: ChangeOwner, stamp_ns: int) -> int:
-        fields: tuple[bytes, int, int, int, int, str, int, str, int] = _fields_of(change)
-        key, expect, owner, lease, wall_ms, label, renewal, by, waited_ms = fields
+        key = change.key
         held = self.held.get(key)
         if held is None:
-            if expect or key in self.held.semaphores:
+            # The dict is usually empty, which is faster to test than a key.
+            if change.expect or (self.held.semaphores and key in self.held.semaphores):
                 return NO_EFFECT
         else:
-            expired = renewal != ANY_RENEWAL  # Only an expiry depends on the number of extensions.
-            if expect != held.token or (expired and renewal != held.renewal):
+            expired = change.renewal != ANY_RENEWAL  # Only an expiry depends on the number of extensions.
+            if change.expect != held.token or (expired and change.renewal != held.renewal):
                 return NO_EFFECT
-            end = Ended(held, stamp_ns, self.next_token, wall_ms, expired, by)
+            end = Ended(held, stamp_ns, self.next_token, change.wall_ms, expired, change.by)
             if not held.plain:  # Hot path: a failing `isinstance` goes through the struct's metaclass.
                 assert isinstance(held, GroupRecord)
                 return self._end_group(held, change, end)
             self.ended.append(end)
             key = held.key  # the index keeps this object, so sharing it saves memory
-        if not owner:
+        if not change.owner:
             if held is not None:
                 self.held.remove(held)
                 self._unlink_due(held)
             return 0
-        token = self.next_token
+        token, lease = self.next_token, change.lease
         assert 0 < lease <= LEASE_MAX, change
         assert token <= _LAST_TOKEN, token
         self.next_token = token + 1
-        name = self._names.get(label)
+        name = self._names.get(change.name)
         if name is None:
-            name = self.share_name(label)
-        if wall_ms != self._wall_ms:
-            self._wall_ms = wall_ms
+            name = self.share_name(change.name)
+        if change.wall_ms != self._wall_ms:
+            self._wall_ms = change.wall_ms
         # Consecutive grants with the same time share one integer object.
-        new = LockRecord(key, token, 0, owner, name, lease, self._wall_ms, stamp_ns, waited_ms)
+        new = LockRecord(key, token, 0, change.owner, name, lease, self._wall_ms, stamp_ns, change.waited_ms)
         self.held.add(new)
         self.queue_due(new)
         if held is not None:

@@ -51,6 +51,7 @@ class ServingLeader:
         "_slack",
         "_standalone",
         "_table",
+        "compact_entries",
         "due_ns",
         "lock_manager",
         "raft",
@@ -77,6 +78,8 @@ class ServingLeader:
         self.token_raise = TokenRaise(member, records)
         self.due_ns = 0
         """When `run_due` has work. Housekeeping resets it, because the clock checks change by themselves."""
+        self.compact_entries = False
+        """Cluster version 3 is in force, so only a process that reads the compact format can get an entry."""
         self.serving = False
         """All earlier terms are applied and leadership is confirmed, so requests may be handled."""
         self._entries: deque[tuple[list[LockCommand], bytes]] = deque()
@@ -155,7 +158,7 @@ class ServingLeader:
                 fits = manager.proposals.pending_bytes <= ENTRY_BYTES_MAX
                 pending = manager.proposals.take_pending(now_ns)
                 for commands in (pending,) if fits else split_batch(pending):
-                    entries.append((commands, encode_commands(commands)))
+                    entries.append((commands, encode_commands(commands, self.compact_entries)))
             while entries:
                 commands, data = entries[0]
                 # A configuration entry may have used up the budget since the iteration began.

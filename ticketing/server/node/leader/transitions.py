@@ -94,10 +94,11 @@ class Leadership:
         self.synced_term = -1
 
     def apply_cluster_version(self) -> None:
-        """Let this term's lock manager, if there is one, grant what the version in force allows."""
+        """Let this term's leader, if there is one, use the commands and formats of the version in force."""
         if self.leader is not None:
             self.leader.lock_manager.weights_allowed = self._local.cluster_version >= WEIGHTS
             self.leader.lock_manager.pools_allowed = self._local.cluster_version >= FINISHED
+            self.leader.compact_entries = self._local.cluster_version >= FINISHED
 
     def apply_controls(self) -> None:
         """Give this term's lock manager, if there is one, the operator's controls."""

@@ -55,5 +55,5 @@ class Backlogs:
 
 def names_holder(request: Request, held: LockRecord) -> bool:
     """Return whether a request names this grant, and may change it."""
-    matches = request.ident == (held.owner if request.kind == CANCEL else held.token)
+    matches = request.ident == held.owner if request.kind == CANCEL else request.ident == held.token
     return matches and (held.plain or request.session.may_change(held))

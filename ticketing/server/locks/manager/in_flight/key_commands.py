@@ -136,11 +136,11 @@ class KeyCommands:
             # Hot path: a label without a note or a token name is just the client's name.
             if (session.name != held.label or session.rights.name) and not _is_holder(session, held):
                 client = f"{session.name or 'an unnamed client'} at {session.source}"
-                command = change = replace(change, by=holder_label(client, session.rights.name))
+                change.by = holder_label(client, session.rights.name)
                 size = size_of(command)
         if not self._propose(state, command, size, waiter, request):
             return False
-        if token_name or SEPARATOR in held.label:
+        if token_name or (self._held.by_token_name and SEPARATOR in held.label):
             self._quotas.charge(state, waiter, held, may_fail=command is not change)
         if not held.plain:
             self._ends.group_proposed(state, held, held.keys[0] in self._keys.controls.pools)
@@ -196,7 +196,7 @@ class KeyCommands:
         state.request = request
         state.in_flight = FREEING if waiter is None else GRANTING
         state.grantee = waiter
-        if waiter is not None and waiter.owner_id in self._waiters.by_owner:
+        if waiter is not None and self._waiters.by_owner and waiter.owner_id in self._waiters.by_owner:
             if self._rush.crowds:
                 self._rush.granted(waiter)
             self._set_grantee(state, waiter)
