@@ -22,7 +22,9 @@ type Caller = Callable[[], Awaitable[object]]
 async def library_caller(
     broker: TicketBroker, lease_s: float, keys: list[str], command: Json, stack: contextlib.AsyncExitStack
 ) -> Caller:
-    if command.get("limit"):
+    if command.get("pool"):
+        lock = partial(broker.semaphore, keys[0], lease=lease_s)
+    elif command.get("limit"):
         lock = partial(broker.semaphore, keys[0], command["limit"], weight=command["weight"], lease=lease_s)
     elif len(keys) > 1:
         lock = partial(broker.lock_all, keys, lease=lease_s)
@@ -51,7 +53,9 @@ async def http_caller(
     client = await stack.enter_async_context(HttpClient(port, settings["token"]))
     key, lease_s = keys[0], settings["lease_ms"] / 1000
     fields: Json = {"keys": keys} if len(keys) > 1 else {"key": key, "shared": command.get("shared", False)}
-    if command.get("limit"):
+    if command.get("pool"):
+        fields["pool"] = True
+    elif command.get("limit"):
         fields |= {"limit": command["limit"], "weight": command["weight"]}
     acquire = partial(client.post, "/v1/acquire", lease=lease_s, **fields)
     release = partial(client.post, "/v1/release", key=key)

@@ -22,7 +22,9 @@ from benchmarks.results import Results
 from benchmarks.sizing import HELD_S, acquire_frame, ask_many
 from benchmarks.systems.ours import ThreeNodes, ThreeNodesCompiled
 from benchmarks.systems.processes import HOST, cpu_ns, python_module
+from ticketing.common.inputs.client_file import read_admin_file
 from ticketing.common.inputs.layout import CLUSTER_FOLDER
+from ticketing.operate.api_client.client import AdminAccess, AdminClient, run_blocking
 from ticketing.server.run import raise_descriptor_limit
 
 SETTLE_S = 1.2
@@ -34,7 +36,30 @@ def shuffled(titles: Iterable[str]) -> list[str]:
 
 
 def new_prefix() -> str:
-    return f"timed-{time.monotonic_ns()}"
+    """The keys begin like the prefixes of `many_pauses`."""
+    return f"stock/event-2026/item-{time.monotonic_ns()}"
+
+
+def change_controls(nodes: ThreeNodes, changes: Iterable[dict[str, object]]) -> None:
+    access = AdminAccess.of(read_admin_file(nodes.folder / CLUSTER_FOLDER / "admin.toml"))
+
+    async def send(client: AdminClient) -> None:
+        _, address = access.nodes[0]
+        for change in changes:
+            address, _ = await client.call_leader(address, "POST", "/v1/controls", change)
+
+    run_blocking(access, send)
+
+
+@contextlib.contextmanager
+def many_pauses(nodes: ThreeNodes) -> Iterator[None]:
+    """Pause prefixes that cover no caller's key."""
+    pauses = [pause for _, pause in map(plan.pool_and_pause, range(plan.PAUSES))]
+    change_controls(nodes, pauses)
+    time.sleep(SETTLE_S)
+    yield
+    change_controls(nodes, (pause | {"action": "resume"} for pause in pauses))
+    time.sleep(SETTLE_S)
 
 
 def worker_us(
@@ -80,7 +105,9 @@ class Command:
         operation, keys = OPERATIONS[title], keys_of(title, new_prefix(), 0)
         if not operation.call:
             options = ["--shared"] if operation.shared else []
-            if operation.limit:
+            if operation.pool:
+                options.append("--pool")
+            elif operation.limit:
                 options += ["--limit", str(operation.limit), "--weight", str(operation.weight)]
             return self.cost_us("run", *keys, *options, "--", "true")
         grant = *keys, self.output("acquire", *keys).decode().strip()
@@ -108,6 +135,7 @@ def warm_workers(
     nodes: ThreeNodes, interfaces: Iterable[str], seconds: float
 ) -> Iterator[dict[str, tuple[Worker, list[int]]]]:
     """Yield each interface's worker, and the processes that serve it."""
+    change_controls(nodes, [{"action": "set", "key": plan.POOL, "limit": plan.LIMIT}])
     with contextlib.ExitStack() as stack:
         workers = {}
         for interface in interfaces:
@@ -134,15 +162,16 @@ def measure(
     """Yield a record for each measurement. A plain lock is measured beside every other one."""
     command, held, term = Command(nodes), 0, nodes.term()
 
-    def operations(large: bool, number: int) -> Iterator[dict[str, Any]]:
+    def operations(large: bool, number: int, rows: dict[str, str]) -> Iterator[dict[str, Any]]:
+        """`rows` gives the operation for the title of each row."""
         for callers in CALLERS:
             for interface, (worker, servers) in workers.items():
-                for title in shuffled(OPERATIONS):
-                    costs = worker_us(worker, servers, title, callers, seconds)
+                for title in shuffled(rows):
+                    costs = worker_us(worker, servers, rows[title], callers, seconds)
                     yield _record(interface, title, callers, large, number) | costs
         time.sleep(SETTLE_S)
-        for title in shuffled(OPERATIONS):
-            yield _record(COMMAND, title, 1, large, number) | command.operation_us(title)
+        for title in shuffled(rows):
+            yield _record(COMMAND, title, 1, large, number) | command.operation_us(rows[title])
 
     command.output("acquire", new_prefix())  # These commands fill the bytecode caches.
     for words in (("run", new_prefix(), "--", "true"), *plan.LISTINGS.values()):
@@ -157,7 +186,9 @@ def measure(
             for number in range(rounds):
                 print(f"{size:,} held locks: round {number + 1} of {rounds}", flush=True)
                 if size != sizes.usual:
-                    yield from operations(size == sizes.many, number)
+                    yield from operations(size == sizes.many, number, {title: title for title in OPERATIONS})
+                    with many_pauses(nodes):
+                        yield from operations(size == sizes.many, number, {plan.BESIDE_PAUSES: PLAIN})
                 if size != sizes.few:
                     for name, words in plan.LISTINGS.items():
                         title = f"{name}, {sizes.usual:,} and {sizes.many:,} locks"

@@ -12,6 +12,8 @@ SET_KEYS = 4
 WEIGHT = 4
 LIMIT = WEIGHT * max(CALLERS)
 """No caller has to wait for a permit."""
+POOL = "pool"
+"""The name of a pool that has `LIMIT` permits."""
 
 
 class Operation(NamedTuple):
@@ -22,6 +24,8 @@ class Operation(NamedTuple):
     shared: bool = False
     limit: int = 0
     weight: int = 1
+    pool: bool = False
+    """The cluster knows the limit, so the caller does not state it."""
 
 
 PLAIN, KEY_SET = "Plain lock", f"Set of {SET_KEYS} keys"
@@ -31,16 +35,29 @@ OPERATIONS = {
     "Reader": Operation(shared=True),
     "Permit": Operation(limit=LIMIT),
     f"Permit of weight {WEIGHT}": Operation(limit=LIMIT, weight=WEIGHT),
+    "Permit of a pool": Operation(limit=LIMIT, pool=True),
     "Extension": Operation("extend"),
     "Inspection": Operation("inspect"),
 }
+PAUSES = 1_000
+"""A cluster can have no more."""
+BESIDE_PAUSES = "Plain lock beside pauses"
 
 
 def keys_of(title: str, prefix: str, caller: int) -> list[str]:
     """Readers share one key, and permits one semaphore. All other callers have their own keys."""
+    if OPERATIONS[title].pool:
+        return [POOL]
     if OPERATIONS[title].shared or OPERATIONS[title].limit:
         return [prefix]
     return [f"{prefix}/{caller}/{number}" for number in range(SET_KEYS if title == KEY_SET else 1)]
+
+
+def pool_and_pause(number: int) -> tuple[dict[str, object], dict[str, object]]:
+    """Return the changes for a pool and a paused prefix that resemble the load's keys, but cover none of them."""
+    name = f"stock/event-{2026 + number % 2}/item-{number:07d}"
+    pool = {"action": "set", "key": f"{name}/pool", "limit": 8}
+    return pool, {"action": "pause", "key": f"{name}/part/", "prefix": True, "reason": "a benchmark"}
 
 
 def build_python() -> Program:

@@ -3,7 +3,7 @@
 from itertools import product
 
 from benchmarks.figure import markdown, ratio, values, with_range
-from benchmarks.operations.plan import CALLERS, COMMAND, OPERATIONS, PART, PLAIN, WORKERS
+from benchmarks.operations.plan import BESIDE_PAUSES, CALLERS, COMMAND, OPERATIONS, PART, PLAIN, WORKERS
 from benchmarks.results import Results
 
 COLUMNS = tuple(product(CALLERS, (False, True)))
@@ -20,7 +20,7 @@ def table(results: Results) -> str:
             return with_range(values(runs, "cpu_us")) + " µs"
         return ratio(runs, groups[interface, PLAIN, *column], "cpu_us")
 
-    titles = dict.fromkeys([*OPERATIONS, *(title for _, title, *_ in groups)])
+    titles = dict.fromkeys([*OPERATIONS, BESIDE_PAUSES, *(title for _, title, *_ in groups)])
     rows = [
         [interface, title, *cells]
         for interface, title in product([*WORKERS, COMMAND], titles)

@@ -45,7 +45,9 @@ func newTicketingMutex(broker *ticketing.Broker, keys []string, lease time.Durat
 	if o.Shared {
 		m.options = append(m.options, ticketing.Shared())
 	}
-	if o.Limit > 0 {
+	if o.Pool {
+		m.options = append(m.options, ticketing.Pool())
+	} else if o.Limit > 0 {
 		m.options = append(m.options, ticketing.Semaphore(o.Limit), ticketing.Weight(o.Weight))
 	}
 	if o.Call == "" {

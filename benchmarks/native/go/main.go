@@ -31,7 +31,7 @@ type command struct {
 // An operation says what the callers repeat. The zero value is a pair of a plain lock.
 type operation struct {
 	Call          string
-	Shared        bool
+	Shared, Pool  bool
 	Limit, Weight int
 }
 

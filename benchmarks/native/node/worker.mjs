@@ -32,10 +32,10 @@ const NOTHING_TO_RELEASE = { release() {} };
 const held = [];
 
 /** Returns a caller, which is a function that acquires. One that holds its lock makes a call instead. */
-async function newCaller(keys, { call, shared, limit, weight }) {
+async function newCaller(keys, { call, shared, limit, weight, pool }) {
   const key = keys.length > 1 ? keys : keys[0];
   const lock = limit
-    ? () => broker.semaphore(key, { leaseMs, limit, weight })
+    ? () => broker.semaphore(key, { leaseMs, limit: pool ? "pool" : limit, weight })
     : () => broker.lock(key, { leaseMs, shared });
   if (!call) return lock;
   const ticket = await lock();

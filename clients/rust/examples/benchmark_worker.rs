@@ -50,6 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     keys,
                     lease,
                     shared: command["shared"] == true,
+                    pool: command["pool"] == true,
                     limit: from_value(command["limit"].clone())?,
                     weight: from_value(command["weight"].clone())?,
                 };
@@ -69,6 +70,7 @@ struct Request {
     keys: Vec<String>,
     lease: Duration,
     shared: bool,
+    pool: bool,
     limit: u32,
     weight: u32,
 }
@@ -76,6 +78,7 @@ struct Request {
 impl Request {
     fn lock(&self, broker: &TicketBroker) -> Lock {
         let lock = match self.keys.as_slice() {
+            [name] if self.pool => broker.pool(name),
             [name] if self.limit > 0 => broker.semaphore(name, self.limit).weight(self.weight),
             [key] => broker.lock(key).shared(self.shared),
             keys => broker.lock_all(keys),

@@ -41,4 +41,4 @@ def test_the_python_worker_holds_what_each_operation_names():
                 worker.prepare([keys], **operation._replace(call=operation.call or "inspect")._asdict())
                 (held,) = broker.inspect_sync(keys[0]).holders
                 assert held.keys == tuple(keys)
-                assert (held.shared, held.limit or 0, held.weight) == operation[1:]
+                assert (held.shared, held.limit or 0, held.weight) == operation[1:4]

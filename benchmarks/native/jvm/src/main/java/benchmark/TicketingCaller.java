@@ -48,6 +48,9 @@ final class TicketingCaller implements Caller {
 
   private static LockRequest request(List<String> keys, JsonObject command) {
     String key = keys.getFirst();
+    if (command.getBoolean("pool")) {
+      return LockRequest.pool(key);
+    }
     if (command.getInt("limit") > 0) {
       return LockRequest.permit(key, command.getInt("limit")).withWeight(command.getInt("weight"));
     }
