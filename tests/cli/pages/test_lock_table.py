@@ -1,8 +1,10 @@
 """Which columns of `locks list` a narrow terminal keeps."""
 
+import re
+
 import pytest
 
-from ticketing.cli.commands.locks.text import lock_block
+from ticketing.cli.commands.locks.text import lock_block, lock_table
 from ticketing.operate.console.page.layout import Layout
 from ticketing.operate.console.text import UNICODE, plain
 from ticketing.protocol.reports.models import Lock
@@ -31,3 +33,14 @@ def test_80_columns_keep_the_kind_and_the_time_held_beside_the_longest_values(no
     titles, reader, *_ = map(plain, Layout(80, UNICODE).lines([lock_block(locks, by_lease=by_lease)]))
     assert titles.split() == ["KEY", "HOLDER", "HELD", *last_titles]
     assert "shared" in reader
+
+
+@pytest.mark.parametrize(
+    ("key", "shown"),
+    [("a\x1b", r"a\x1b"), ("a\\", r"a\\"), ("e\u0301", "\xe9 (NFD)"), ("\u0301a", r"\u0301a")],
+)
+def test_one_odd_row_among_plain_ones_is_escaped(key, shown):
+    locks = [Lock("plain", "1", note="fine", lease_s=30), Lock(key, "2\n", note="a\rb", lease_s=30.0)]
+    _, first, second = (re.split("  +", line) for line in lock_table(locks, with_age=False))
+    assert first == ["plain", "1", "-", "-", "30 s", "-", "fine"]
+    assert second == [shown, r"2\x0a", "-", "-", "30.0 s", "-", r"a\x0db"]

@@ -130,6 +130,8 @@ class LockSearch:
                         next(scan)
                     except StopIteration as finished:
                         page: Page = finished.value
+                        if not wanted.filtered:
+                            return page
                         # A key may have passed to another holder since its slice.
                         return page._replace(rows=[row for row in page.rows if wanted.has(*row)])
                     yield
@@ -146,7 +148,11 @@ class LockSearch:
         def passes(key: bytes) -> bool:
             return wanted.has(key, table.held.get(key) if wanted.by_grant else None)
 
-        keys = yield from self.later_pages.keys(table, (self._local.domain_id, wanted), passes, after, limit)
+        listing = self._local.domain_id, wanted
+        # No key is empty, so `bool` passes all of them, and costs far less than a call of Python.
+        keys = yield from self.later_pages.keys(
+            table, listing, passes if wanted.filtered else bool, after, limit
+        )
         rows = [Row(key, held) for key in keys[:limit] if (held := table.held.get(key)) is not None]
         return (
             Page(rows, more=True, last_key=keys[limit - 1]) if len(keys) > limit else Page(rows, more=False)

@@ -132,17 +132,9 @@ class Queries:
 
     def _lock(self, key: bytes, held: LockRecord | None, remotes: dict[str, str]) -> models.Lock:
         leader, now_ns = self._leadership.serving, self._shell.elapsed_ns()
-        slot = in_use = holders = limit = own_limit = waiting = longest_wait_ms = None
+        waiting = longest_wait_ms = None
         if held is not None and held.limit:  # A permit or a reader is shown under its semaphore's key.
             key = held.keys[0]
-            semaphore = require_member(self._local).state.table.held.semaphores[key]
-            slot, in_use, limit = held.slot, semaphore.limits.used, semaphore.limit
-            holders = len(semaphore.permits)
-            pool = self._local.controls.controls.pools.get(key.decode())
-            if pool is not None and limit != SHARED:
-                limit = pool.limit  # A record keeps the limit from the time of its grant.
-            elif held.limit != limit:
-                own_limit = held.limit
         paused = leader is not None and leader.lock_manager.pause_of(key) is not None
         if leader is not None:
             waiting = leader.lock_manager.waiting_for(key)
@@ -157,30 +149,51 @@ class Queries:
                 blocked_by=blocked_by,
                 paused=paused,
             )
-        return models.Lock(
-            key=key.decode(),
-            token=str(held.token),
-            owner=str(held.owner),
-            name=held.name,
-            note=held.note or None,
+        name = held.name
+        # A listing can have a million rows. The first fields go by position, because each keyword costs a search.
+        lock = models.Lock(
+            key.decode(),
+            str(held.token),
+            str(held.owner),
+            name,
+            held.lease,
+            max(0, held.due_ns - now_ns) // MS,
+            held.renewal,
+            held.granted_wall_ms,
+            waiting,
+            longest_wait_ms,
+            remotes.get(name),
             token_name=held.token_name or None,
-            lease_s=held.lease,
-            lease_left_ms=max(0, held.stamp_ns + held.lease * SECOND - now_ns) // MS,
-            renewal=held.renewal,
-            granted_at_ms=held.granted_wall_ms,
-            waiting=waiting,
-            longest_wait_ms=longest_wait_ms,
-            remote=remotes.get(held.name),
-            keys=_set_keys(held.keys),
-            slot=slot,
+            note=held.note or None,
+            paused=paused,
+        )
+        if held.plain:
+            return lock
+        return (
+            self._as_permit(lock, held)
+            if held.limit
+            else msgspec.structs.replace(lock, keys=_set_keys(held.keys))
+        )
+
+    def _as_permit(self, lock: models.Lock, held: LockRecord) -> models.Lock:
+        """Add the fields of a permit or a reader."""
+        semaphore = require_member(self._local).state.table.held.semaphores[held.keys[0]]
+        limit, own_limit = semaphore.limit, None
+        pool = self._local.controls.controls.pools.get(lock.key)
+        if pool is not None and limit != SHARED:
+            limit = pool.limit  # A record keeps the limit from the time of its grant.
+        elif held.limit != limit:
+            own_limit = held.limit
+        return msgspec.structs.replace(
+            lock,
+            slot=held.slot,
             limit=None if limit == SHARED else limit,
             shared=limit == SHARED,
             own_limit=own_limit,
-            in_use=in_use,
-            weight=held.weight if 0 < held.limit < SHARED else None,
+            in_use=semaphore.limits.used,
+            weight=held.weight if held.limit < SHARED else None,
             slot_ranges=ranges_of(held.mask) if held.mask else None,
-            holders=holders,
-            paused=paused,
+            holders=len(semaphore.permits),
         )
 
     def members(self) -> dict[str, Any]:
