@@ -20,10 +20,12 @@ from ticketing.operate.api_client.client import (
     fetch_statuses,
     operator,
     require_any,
+    run_blocking,
 )
 from ticketing.operate.api_client.errors import AdminError
 from ticketing.operate.api_client.leader import LeaderClient
 from ticketing.operate.config.directory.create import plan_cluster, write_cluster
+from ticketing.protocol.reports.models import Page
 
 
 @pytest.fixture
@@ -88,11 +90,21 @@ INVALID = {
 }
 
 
+def read_first(access):
+    return run_blocking(access, lambda client: client.read(access.nodes[0][1], "/x", Page, timeout_s=10))
+
+
+def test_a_model_is_read_although_one_field_has_the_wrong_type(admin):
+    admin.on("GET", "/x", {"next": 7, "newest_token": "9"})
+    assert read_first(access_to(admin)) == Page(newest_token="9")
+
+
+@pytest.mark.parametrize("fetch", [call_first, read_first])
 @pytest.mark.parametrize("name", INVALID)
-def test_invalid_response_is_reported(name, monkeypatch):
+def test_invalid_response_is_reported(name, fetch, monkeypatch):
     monkeypatch.setattr("ticketing.operate.api_client.client.RESPONSE_BYTES_MAX", 100_000)
     with raw_server(INVALID[name]) as access, pytest.raises(AdminError) as raised:
-        call_first(access)
+        fetch(access)
     assert raised.value.code == "not_an_admin_plane"
     assert access.nodes[0][1] in str(raised.value)
 

@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, NamedTuple, Self
@@ -42,7 +42,7 @@ from ticketing.operate.api_client.transport import ConnectFailedError, NotHttpEr
 from ticketing.operate.api_client.trust import Trust
 from ticketing.protocol.fields import CLUSTER_HEADER
 from ticketing.protocol.reports.diagnosis import ClusterState, Diagnosis, diagnose
-from ticketing.protocol.reports.models import ErrorBody, NodeStatus, parse
+from ticketing.protocol.reports.models import ErrorBody, Model, NodeStatus, parse
 from ticketing.protocol.reports.platforms import Platform, Site, UnfinishedChange, in_pod
 
 RESPONSE_BYTES_MAX = 16 << 20
@@ -57,6 +57,7 @@ OPERATOR_CHARS_MAX = 128
 _STRAGGLERS_S = 0.1
 _STALE_FILE = (401, 421)
 """The HTTP statuses for a wrong token and for another cluster's ID. The file may have newer ones."""
+_UNDECODABLE = msgspec.DecodeError, RecursionError, UnicodeError
 
 
 @dataclass
@@ -214,6 +215,15 @@ class AdminClient:
         """Send one request and return its JSON object, or raise `AdminError`. `path` must be percent-encoded."""
         async with self._request(address, method, path, body, timeout_s) as response:
             return await _read_object(address, response)
+
+    async def read[M: Model](self, address: str, path: str, model: type[M], *, timeout_s: float) -> M:
+        """GET a large object, as `parse` after `call` would. An object that fits `model` is decoded only once."""
+        async with self._request(address, "GET", path, None, timeout_s) as response:
+            content = await _read_body(address, response)
+            if response.status < 300:
+                with suppress(*_UNDECODABLE):
+                    return msgspec.json.decode(content, type=model)
+            return parse(model, _object_of(address, response.status, content))
 
     async def text(self, address: str, path: str) -> str:
         """GET a page that is not JSON, or raise `AdminError`."""
@@ -480,16 +490,19 @@ async def _read_body(address: str, response: Response) -> bytearray:
 
 
 async def _read_object(address: str, response: Response) -> dict[str, Any]:
-    content = await _read_body(address, response)
+    return _object_of(address, response.status, await _read_body(address, response))
+
+
+def _object_of(address: str, status: int, content: bytes) -> dict[str, Any]:
     try:
         value = msgspec.json.decode(content, type=dict[str, Any])
-    except msgspec.DecodeError, RecursionError, UnicodeError:
+    except _UNDECODABLE:
         raise _invalid_response(address, "expected a JSON object") from None
-    if response.status < 300:
+    if status < 300:
         return value
     error = parse(ErrorBody, value.get("error"))
     if not error.code:
-        raise _invalid_response(address, f"HTTP status {response.status}")
+        raise _invalid_response(address, f"HTTP status {status}")
     message, hint = map(with_commands, (error.message or error.code, error.hint))
     raise AdminError(error.code, message, hint, error.leader, error.reason, address=address)
 

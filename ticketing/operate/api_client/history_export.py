@@ -22,7 +22,6 @@ from ticketing.protocol.reports.models import (
     HistoryGap,
     Page,
     Use,
-    parse,
     to_int,
 )
 
@@ -150,7 +149,7 @@ async def pages_of[P: Page](
 
     async def fetch(after: str | None) -> P:
         target = with_query(path, {**query, "after": after})
-        return parse(model, await client.call(address, "GET", target, timeout_s=SCAN_S))
+        return await client.read(address, target, model, timeout_s=SCAN_S)
 
     await check_node(client, address, by_token_name=bool(query.get("token_name")))
     page = await fetch(None)
