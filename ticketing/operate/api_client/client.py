@@ -493,7 +493,7 @@ async def _read_object(address: str, response: Response) -> dict[str, Any]:
     return _object_of(address, response.status, await _read_body(address, response))
 
 
-def _object_of(address: str, status: int, content: bytes) -> dict[str, Any]:
+def _object_of(address: str, status: int, content: bytearray) -> dict[str, Any]:
     try:
         value = msgspec.json.decode(content, type=dict[str, Any])
     except _UNDECODABLE:
