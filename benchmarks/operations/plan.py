@@ -39,8 +39,8 @@ OPERATIONS = {
     "Extension": Operation("extend"),
     "Inspection": Operation("inspect"),
 }
-PAUSES = 1_000
-"""A cluster can have no more."""
+PAUSES = 200
+"""Each round sets and lifts them one by one, and all rounds must end within the leases of the held locks."""
 BESIDE_PAUSES = "Plain lock beside pauses"
 
 
