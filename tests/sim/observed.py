@@ -8,8 +8,8 @@ from tests.sim.shell import SimShell
 from ticketing.server.node.apply import Applier
 from ticketing.server.node.iteration import Iteration
 from ticketing.server.node.settings import NodeSettings
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.output import Output
-from ticketing.server.raft.types import Entry
 lazy from tests.sim.process import Process
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
 
 from ticketing.server.raft.core import Raft
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.messages import (
     AppendEntries,
     AppendRefusal,
@@ -18,7 +19,7 @@ from ticketing.server.raft.messages import (
     WireEntry,
     decode_change,
 )
-from ticketing.server.raft.types import Configuration, Entry, EntryKind, Member
+from ticketing.server.raft.types import Configuration, EntryKind, Member
 
 Names = Callable[[Iterable[Member]], str]
 Text = Callable[[bytes], str]

@@ -7,13 +7,14 @@ matching, leader completeness, state machine safety) are checked by the harness 
 from tests.support.violation import Violation
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.log import ENTRY_OVERHEAD, Log
 from ticketing.server.raft.messages import decode_change
 from ticketing.server.raft.progress import Flow
 from ticketing.server.raft.quorum import Vote, outcome
 from ticketing.server.raft.replica import Replica
 from ticketing.server.raft.replication import Replication
-from ticketing.server.raft.types import Entry, EntryKind
+from ticketing.server.raft.types import EntryKind
 
 
 def check(raft: Raft, *, whole: bool = True) -> None:

@@ -15,13 +15,13 @@ from tests.support.violation import Violation
 from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.messages import AppendReply, Message, decode, decode_change, encode
 from ticketing.server.raft.output import Output
 from ticketing.server.raft.types import (
     BLANK,
     Base,
     Configuration,
-    Entry,
     EntryKind,
     Member,
     RaftSettings,

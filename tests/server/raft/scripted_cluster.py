@@ -14,13 +14,13 @@ from tests.server.raft.invariants import Witness
 from ticketing.common.units import MS
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.messages import AppendEntries, Message, WireEntry, decode, encode
 from ticketing.server.raft.output import Output
 from ticketing.server.raft.types import (
     BLANK,
     Base,
     Configuration,
-    Entry,
     EntryKind,
     Member,
     RaftSettings,

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.log import ENTRY_OVERHEAD, Log
-from ticketing.server.raft.types import Entry, EntryKind
+from ticketing.server.raft.types import EntryKind
 
 BASE = 10
 

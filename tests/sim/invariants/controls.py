@@ -19,7 +19,8 @@ from ticketing.server.locks.codec import decode_commands
 from ticketing.server.locks.commands import ChangeOwner, Grant, GrantPooled, Revoke
 from ticketing.server.locks.controls import Controls
 from ticketing.server.node.clock.samples import SAMPLE_VALID_NS
-from ticketing.server.raft.types import Entry, EntryKind
+from ticketing.server.raft.entry import Entry
+from ticketing.server.raft.types import EntryKind
 lazy from tests.sim.process import Process
 lazy from tests.sim.scenario import Scenario
 

@@ -9,7 +9,8 @@ from ticketing.server.node.snapshots.stream import SnapshotSender
 from ticketing.server.node.state.replicated import ReplicatedState
 from ticketing.server.raft.core import Raft
 from ticketing.server.raft.election import Role
-from ticketing.server.raft.types import Configuration, Entry, Member
+from ticketing.server.raft.entry import Entry
+from ticketing.server.raft.types import Configuration, Member
 
 UNDERWAY_NS = 8 * S
 """Entries may wait behind a partition for the user timeout, and then stay unread for 3 s."""

@@ -14,7 +14,8 @@ from ticketing.server.node.management.commands import audit_revocations
 from ticketing.server.node.shell import Shell
 from ticketing.server.node.state.checksums import Checksums
 from ticketing.server.node.state.local import MemberState
-from ticketing.server.raft.types import Entry, EntryKind
+from ticketing.server.raft.entry import Entry
+from ticketing.server.raft.types import EntryKind
 
 FILE_ENDS_FROM: Final = 256
 """File the ended grants once this many are queued. By the next housekeeping, they would have left the CPU's cache."""

@@ -1,4 +1,4 @@
-"""Raft's value types: members, entries, configurations and settings."""
+"""Raft's value types: members, kinds of entries, configurations and settings."""
 
 from enum import IntEnum
 from typing import NamedTuple
@@ -6,7 +6,6 @@ from typing import NamedTuple
 import msgspec
 
 from ticketing.common.units import MS
-from ticketing.server.raft.entry import Entry as Entry
 
 MIB = 1 << 20
 

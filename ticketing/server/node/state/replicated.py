@@ -9,8 +9,9 @@ from ticketing.server.locks.table.table import LockTable
 from ticketing.server.node.state.domain import DomainInfo
 from ticketing.server.node.state.initial import InitialState
 from ticketing.server.node.state.members import MemberRecord, Members
+from ticketing.server.raft.entry import Entry
 from ticketing.server.raft.messages import decode_change
-from ticketing.server.raft.types import Base, Configuration, Entry, EntryKind, Member, first_base
+from ticketing.server.raft.types import Base, Configuration, EntryKind, Member, first_base
 
 __all__ = ["DomainInfo", "ReplicatedState", "formed_state"]
 
