@@ -15,6 +15,7 @@ from random import Random
 
 import uvloop
 
+from benchmarks.operations.plan import pool_and_pause
 from benchmarks.rawclient import RawSession, connect, owner
 from benchmarks.systems.processes import cpu_ns
 from tests.support.cluster import PROJECT, Cluster, NodeProcess, checkout
@@ -63,12 +64,8 @@ class Load:
 
 
 async def add_controls(leader: NodeProcess, count: int) -> None:
-    """Create pools and paused prefixes whose names resemble the load's keys, but cover none of them."""
     for number in range(count):
-        name = f"stock/event-{2026 + number % 2}/item-{number:07d}"
-        pool = {"action": "set", "key": f"{name}/pool", "limit": 8}
-        pause = {"action": "pause", "key": f"{name}/part/", "prefix": True, "reason": "a benchmark"}
-        for change in (pool, pause):
+        for change in pool_and_pause(number):
             await leader.admin_request("POST", "/v1/controls", change)
 
 
