@@ -41,3 +41,18 @@ def hold(cluster: VirtualCluster, keys: range, lease: int = 100) -> None:
         cluster.world.run(MS)
     cluster.world.run(50 * MS)
     assert len(client.replies_with(frames.GRANTED_WAITED)) == len(keys)
+
+
+def write_version(machine, version):
+    """Put a cluster version into a machine's file, and reload its node."""
+    machine.settings = msgspec.structs.replace(machine.settings, cluster_version=version)
+    if machine.node is not None:
+        machine.call(lambda: machine.up.reload(machine.settings))
+        machine.world.run(MS)
+
+
+def stop_and_save(machine):
+    """Stop a node, and return the format of its saved state."""
+    machine.call(lambda: machine.up.begin_stop(force=True))
+    machine.world.until(lambda: machine.saved)
+    return msgspec.msgpack.decode(machine.saved[0])["format"]

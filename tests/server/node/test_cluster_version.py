@@ -5,20 +5,13 @@ import pytest
 
 from tests.server.node.bootstrap.steps import configure
 from tests.server.node.fake_shell import VirtualCluster, formed
-from tests.server.node.steps import hold, voter
+from tests.server.node.steps import hold, stop_and_save, voter, write_version
 from ticketing.common.units import MS, SECOND
 from ticketing.server.node.peers.framing import PeerKind
 
 
 def upgraded(count=3):
     return formed(count, cluster_version=1, resume_ns=900 * SECOND)
-
-
-def write_file(machine, version):
-    machine.settings = msgspec.structs.replace(machine.settings, cluster_version=version)
-    if machine.node is not None:
-        machine.call(lambda: machine.up.reload(machine.settings))
-        machine.world.run(MS)
 
 
 def versions(cluster):
@@ -30,12 +23,6 @@ def allows_weights(cluster):
     return cluster.leader.up.lead.lock_manager.weights_allowed
 
 
-def stop(machine):
-    machine.call(lambda: machine.up.begin_stop(force=True))
-    machine.world.until(lambda: machine.saved)
-    return msgspec.msgpack.decode(machine.saved[0])["format"]
-
-
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_reload_allows_weights_without_an_election_or_a_lost_lock(count):
     cluster = upgraded(count)
@@ -43,7 +30,7 @@ def test_a_reload_allows_weights_without_an_election_or_a_lost_lock(count):
     term = cluster.leader.up.raft.term
     assert not allows_weights(cluster)
     for machine in cluster.machines:
-        write_file(machine, 2)
+        write_version(machine, 2)
     cluster.world.run(5 * SECOND)
     assert allows_weights(cluster)
     hold(cluster, range(3, 6))
@@ -54,7 +41,7 @@ def test_a_reload_allows_weights_without_an_election_or_a_lost_lock(count):
 @pytest.mark.parametrize("first", ["leader", "follower"])
 def test_one_file_raises_every_node(first):
     cluster = upgraded()
-    write_file(cluster.leader if first == "leader" else cluster.followers[0], 2)
+    write_version(cluster.leader if first == "leader" else cluster.followers[0], 2)
     cluster.world.run(100 * MS)
     assert (versions(cluster), allows_weights(cluster)) == ([2, 2, 2], True)
     assert sorted(each.up.status().configured_cluster_version for each in cluster.machines) == [1, 1, 2]
@@ -63,10 +50,10 @@ def test_one_file_raises_every_node(first):
 @pytest.mark.parametrize("before", [1, 2])
 def test_version_3_spreads_and_is_saved(before):
     cluster = formed(cluster_version=before, resume_ns=900 * SECOND)
-    write_file(cluster.followers[0], 3)
+    write_version(cluster.followers[0], 3)
     cluster.world.run(100 * MS)
     assert (versions(cluster), allows_weights(cluster)) == ([3, 3, 3], True)
-    assert [stop(machine) for machine in cluster.machines] == [3, 3, 3]
+    assert [stop_and_save(machine) for machine in cluster.machines] == [3, 3, 3]
 
 
 def test_a_follower_is_raised_before_the_first_entry_that_a_raised_leader_sends():
@@ -82,19 +69,19 @@ def test_a_follower_is_raised_before_the_first_entry_that_a_raised_leader_sends(
     follower.drops = note
     # Only the leader can raise this follower.
     cluster.followers[1].kill()
-    write_file(leader, 2)
+    write_version(leader, 2)
     hold(cluster, range(7, 8))
     assert seen == {2}
 
 
 def test_an_older_file_lowers_nothing_while_the_node_runs_or_resumes():
     cluster = upgraded()
-    write_file(cluster.leader, 2)
+    write_version(cluster.leader, 2)
     cluster.world.run(100 * MS)
     for machine in cluster.machines:
-        write_file(machine, 1)
+        write_version(machine, 1)
     assert versions(cluster) == [2, 2, 2]
-    assert [stop(machine) for machine in cluster.machines] == [2, 2, 2]
+    assert [stop_and_save(machine) for machine in cluster.machines] == [2, 2, 2]
     cluster.start()
     assert allows_weights(cluster)
     assert versions(cluster) == [2, 2, 2]
@@ -105,14 +92,14 @@ def test_a_node_that_was_absent_is_raised_when_it_returns(resumes):
     cluster = upgraded()
     absent = cluster.followers[0]
     if resumes:
-        assert stop(absent) == 1
+        assert stop_and_save(absent) == 1
     else:
         absent.kill()
-    write_file(cluster.leader, 2)
+    write_version(cluster.leader, 2)
     hold(cluster, range(3))
     absent.start()
     cluster.world.until(lambda: voter(absent) and len(absent.up.state.table.held) == 3)
-    assert (absent.up.status().cluster_version, stop(absent)) == (2, 2)
+    assert (absent.up.status().cluster_version, stop_and_save(absent)) == (2, 2)
 
 
 def test_a_new_domain_takes_the_version_from_any_file():
@@ -120,7 +107,7 @@ def test_a_new_domain_takes_the_version_from_any_file():
     for machine in cluster.machines:
         machine.kill()
         machine.settings = msgspec.structs.replace(machine.settings, auto_recover=True, permit="")
-    write_file(cluster.machines[2], 2)
+    write_version(cluster.machines[2], 2)
     cluster.start()
     cluster.world.run(30 * SECOND)
     assert (allows_weights(cluster), versions(cluster)) == (True, [2, 2, 2])
@@ -132,7 +119,7 @@ def test_a_majority_that_recovers_shares_the_highest_version_with_the_absent_nod
     for machine in cluster.machines:
         configure(machine, majority=True)
     cluster.start()
-    write_file(cluster.machines[with_file], 2)
+    write_version(cluster.machines[with_file], 2)
     assert allows_weights(cluster)
     for machine in cluster.machines:
         machine.kill()

@@ -4,8 +4,7 @@ import msgspec
 import pytest
 
 from tests.server.node.fake_shell import formed
-from tests.server.node.steps import hold, voter
-from tests.server.node.test_cluster_version import stop, write_file
+from tests.server.node.steps import hold, stop_and_save, voter, write_version
 from ticketing.common.units import SECOND
 from ticketing.server.locks.codec import COMPACT_FORMAT, LIST_FORMAT
 from ticketing.server.node.peers.framing import PeerKind
@@ -57,7 +56,7 @@ def test_a_saved_state_that_2_0_accepts_has_no_compact_entry(count, version, all
     cluster = formed(count, cluster_version=version, resume_ns=900 * SECOND)
     hold(cluster, range(3))
     for machine in cluster.machines:
-        assert stop(machine) == version
+        assert stop_and_save(machine) == version
         assert formats_of(msgspec.msgpack.decode(machine.saved[0], type=Header).log.entries) <= allowed
 
 
@@ -66,7 +65,7 @@ def test_an_upgrade_changes_the_format_within_a_term_and_raises_each_receiver_fi
     cluster = formed(cluster_version=2)
     seen, term = watch(cluster), cluster.leader.up.raft.term
     hold(cluster, range(2))
-    write_file(cluster.leader if first == "leader" else cluster.followers[0], 3)
+    write_version(cluster.leader if first == "leader" else cluster.followers[0], 3)
     cluster.settle()
     hold(cluster, range(2, 4))
     cluster.world.run(SECOND)
@@ -80,15 +79,15 @@ def test_a_node_that_missed_the_upgrade_is_raised_before_it_catches_up(resumes):
     cluster = formed(cluster_version=2, resume_ns=900 * SECOND)
     seen, absent = watch(cluster), cluster.followers[0]
     if resumes:
-        stop(absent)
+        stop_and_save(absent)
     else:
         absent.kill()
     hold(cluster, range(2))
-    write_file(cluster.leader, 3)
+    write_version(cluster.leader, 3)
     hold(cluster, range(2, 4))
     absent.start()
     cluster.world.until(lambda: voter(absent) and len(absent.up.state.table.held) == 4)
     cluster.world.run(SECOND)
     assert (COMPACT_FORMAT, 2) not in seen
     assert len(checksums(cluster)) == 1
-    assert stop(absent) == 3
+    assert stop_and_save(absent) == 3
