@@ -79,6 +79,28 @@ def test_hang_up_flushes_and_notifies_only_the_peer(
     on_loop(scenario())
 
 
+def test_a_late_acknowledgement_costs_a_stopping_node_none_of_its_last_frames(on_loop, tmp_path, tls):
+    """The kernel resets a closed socket that receives data, and then drops what it has not sent yet."""
+
+    async def scenario():
+        async with two_servers(tmp_path, tls, tls) as (a, b):
+            link = a.shell.dial(peer_address(b), "peer")
+            await a.node.next("up")
+            inbound = await b.node.next("up")
+            inbound.connection.transport.pause_reading()
+            a.shell.send(link, frames := bytes(400_000))
+            a.node.begin_stop()
+            closing = asyncio.create_task(a.service.close())
+            await asyncio.sleep(0.05)
+            b.shell.send(inbound, b"acknowledgement")
+            inbound.connection.transport.resume_reading()
+            await b.node.next("down")
+            await closing
+            assert len(b.node.link_data_of[inbound]) == len(frames)
+
+    on_loop(scenario())
+
+
 def test_closed_port_is_reported_as_refused(on_loop: Run, tmp_path: Path) -> None:
     async def scenario() -> None:
         with socket.socket() as free:

@@ -337,16 +337,17 @@ class PeerLinks:
         self.handshakes.drop(connection)
         self.link_closed(connection.link, refused=False)
 
+    def hang_up_all(self) -> None:
+        """Close all links after their output. A late acknowledgement would reset a link that was simply closed."""
+        for link in list(self._links):
+            self.hang_up(link)
+
     def abort_all(self) -> None:
         """Close all links immediately."""
         for link in list(self._links):
             self._abort(link)
         for connection in list(self._connections):
             connection.abort()
-
-    def unwritten(self) -> int:
-        """Return the total size of all write buffers."""
-        return sum(connection.pending() for connection in self._connections)
 
     def _abort(self, link: PeerLink) -> None:
         if link.connection is not None:

@@ -237,8 +237,9 @@ class AsyncioShell:
         self.clients.close_listener()
         self.peers.close_listener()
         self.clients.finish_all()
+        self.peers.hang_up_all()
         until = self.loop.time() + within_s
-        while (len(self.clients) or self.peers.unwritten()) and self.loop.time() < until:  # noqa: ASYNC110
+        while (len(self.clients) or len(self.peers)) and self.loop.time() < until:  # noqa: ASYNC110
             await asyncio.sleep(0.005)
         self.clients.abort_all()
         self.peers.abort_all()
