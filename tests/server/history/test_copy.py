@@ -298,10 +298,19 @@ async def test_events_pass_from_node_to_node_once_and_within_the_limits(member):
     assert (len(copied(small)) <= 512, small.store.events_since_ms()) == (True, copied(small)[0]["time_ms"])
 
 
-async def test_parts_are_small_and_paced(member, monkeypatch):
+@pytest.mark.parametrize("busy", [False, True])
+async def test_parts_are_small_and_paced(member, monkeypatch, busy):
     old, new = member("old"), member("new")
     write(old.store, 0, 4_000), write(new.store, 4_000)
-    monkeypatch.setattr(exchange, "BYTES_PER_S", MIB)
+    monkeypatch.setattr(exchange, "BUSY_BYTES_PER_S" if busy else "BYTES_PER_S", MIB)
+    if not busy:
+        monkeypatch.setattr(exchange, "BUSY_BYTES_PER_S", None)  # An idle cluster never uses it.
+
+    def send(incarnation, payload, send=old.send):
+        old.applied = new.applied = ("domain", new.applied[1] + busy)
+        return send(incarnation, payload)
+
+    old.send = send
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     await new.copy()

@@ -26,6 +26,8 @@ from ticketing.server.node.management.history_peers import HistoryPeer, HistoryP
 from ticketing.server.raft.types import MIB
 
 BYTES_PER_S = 2 * MIB
+BUSY_BYTES_PER_S = MIB // 8
+"""The rate while the cluster serves locks. Each page delays a few calls, and at this rate they are about 1 %."""
 PART_BYTES = 64 * 1024
 RESPONSE_BYTES_MAX = 128 * MIB
 """A page has at least one whole span. This is well above a span of the largest key sets."""
@@ -47,6 +49,7 @@ class Exchange:
         self._awaited: dict[tuple[int, type, int], asyncio.Future[Any]] = {}
         """The frames that are due, by the peer's incarnation, their type and their id."""
         self._answering: dict[int, asyncio.Task[None]] = {}
+        self._applied = peers.applied
         peers.on_frame = self._receive
 
     def close(self) -> None:
@@ -62,7 +65,7 @@ class Exchange:
         while len(received) <= RESPONSE_BYTES_MAX:
             part = await self._send_and_wait(peer.incarnation, frame, Part)
             received += part.data
-            await asyncio.sleep(len(part.data) / BYTES_PER_S)
+            await asyncio.sleep(len(part.data) / self._bytes_per_s())
             if part.last:
                 try:
                     return decode_response(received)  # type: ignore[no-any-return]
@@ -70,6 +73,11 @@ class Exchange:
                     raise CopyError(f"its response is malformed: {error}") from None
             frame = More(frame.id)
         raise CopyError(f"its response has more than {RESPONSE_BYTES_MAX // MIB} MiB")
+
+    def _bytes_per_s(self) -> int:
+        """The cluster counts as busy if this node has applied an entry since the previous part."""
+        before, self._applied = self._applied, self._peers.applied
+        return BYTES_PER_S if self._applied == before else BUSY_BYTES_PER_S
 
     async def _send_and_wait[T](self, incarnation: int, frame: Ask | More | Part, reply: type[T]) -> T:
         key = incarnation, reply, frame.id
