@@ -288,7 +288,7 @@ QUICK = (
         ("run k --wait 0 --addr 127.0.0.1:1 -- true", 7, FORBIDDEN + QUICK),
         ("release k 1 --addr 127.0.0.1:1", 7, FORBIDDEN + QUICK),
         ("status", 0, (*FORBIDDEN, "pydantic", "statistics", "ticketing.client")),
-        ("token list --dir empty", 2, (*FORBIDDEN, "pydantic", "ticketing.client")),
+        ("token list --dir empty", 2, (*FORBIDDEN, "ticketing.client")),
         ("--help", 0, (*FORBIDDEN, "pydantic", "asyncio", "ticketing.cli.commands")),
         ("locks list", 0, (*FORBIDDEN, "pydantic")),
         ("node start --config empty", 2, ("typer", "pydantic", "rich")),

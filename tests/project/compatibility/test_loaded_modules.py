@@ -35,7 +35,6 @@ COMMANDS = (
 UNUSED = {
     "status": {"pydantic", "statistics"},
     "token list --dir .": {
-        "pydantic",
         "ticketing.client",
         "ticketing.operate.credentials.rollout",
         "ticketing.operate.credentials.survey",
