@@ -182,9 +182,7 @@ def uses_of(page: UsagePage, address: str) -> Sequence[Use]:
     if len({*map(len, columns), len(ends.kind)}) > 1 or not numbers <= set(range(len(ends.kinds))):
         hint = "check that the node runs the same version as this command"
         raise AdminError("no_history", "its page has incomplete columns", hint, address=address)
-    kinds = (
-        ends.kinds * len(ends.kind) if len(ends.kinds) == 1 else tuple(map(ends.kinds.__getitem__, ends.kind))
-    )
+    kinds = [ends.kinds[each] for each in ends.kind]
     uses = _Columns(ends.key, [*columns, kinds])
     return sorted([*uses, *page.uses], key=attrgetter("token")) if page.uses else uses
 
