@@ -3,16 +3,9 @@
 from collections.abc import Iterable, Iterator
 
 from tests.server.raft.formatting import show_message
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import decode_commands
-from ticketing.server.locks.commands import (
-    Cancel,
-    ChangeOwner,
-    Extend,
-    Grant,
-    LockCommand,
-    RaiseTokens,
-    Revoke,
-)
+from ticketing.server.locks.commands import Cancel, Extend, Grant, LockCommand, RaiseTokens, Revoke
 from ticketing.server.node.bootstrap.covers import decode_cover
 from ticketing.server.node.bootstrap.messages import decode_bootstrap
 from ticketing.server.node.bootstrap.recovery import decode_report

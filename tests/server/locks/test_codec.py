@@ -4,6 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.released_commands import encode_as_released
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import (
     COMPACT_FORMAT,
     ENTRY_OVERHEAD_MAX,
@@ -13,7 +14,7 @@ from ticketing.server.locks.codec import (
     encode_commands,
     size_of,
 )
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.server.locks.commands import Cancel, Extend, LockCommand, Revoke
 
 NUMBERS = st.integers(0, (1 << 64) - 1)
 TOKENS = st.integers(0, (1 << 62) - 1)

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from tests.support.mutation import mutate
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import (
     ENTRY_OVERHEAD_MAX,
     UnknownEntry,
@@ -15,15 +16,7 @@ from ticketing.server.locks.codec import (
     encode_commands,
     size_of,
 )
-from ticketing.server.locks.commands import (
-    Cancel,
-    ChangeOwner,
-    Extend,
-    Grant,
-    GrantPooled,
-    LockCommand,
-    Revoke,
-)
+from ticketing.server.locks.commands import Cancel, Extend, Grant, GrantPooled, LockCommand, Revoke
 from ticketing.server.locks.table.table import LockTable
 
 # Compiled code changes an integer's representation at 2**62, and takes some values as the sign of an error.

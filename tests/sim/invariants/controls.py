@@ -15,8 +15,9 @@ from ticketing.common.units import NEVER_NS
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.releases import FINISHED
 from ticketing.protocol.reports.controls import Action, Change
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import decode_commands
-from ticketing.server.locks.commands import ChangeOwner, Grant, GrantPooled, Revoke
+from ticketing.server.locks.commands import Grant, GrantPooled, Revoke
 from ticketing.server.locks.controls import Controls
 from ticketing.server.node.clock.samples import SAMPLE_VALID_NS
 from ticketing.server.raft.entry import Entry

@@ -8,9 +8,7 @@ from typing import Annotated, final
 
 import msgspec
 
-from ticketing.server.locks.change import ANY_RENEWAL as ANY_RENEWAL
-from ticketing.server.locks.change import UNKNOWN_WAIT as UNKNOWN_WAIT
-from ticketing.server.locks.change import ChangeOwner as ChangeOwner
+from ticketing.server.locks.change import ANY_RENEWAL, UNKNOWN_WAIT, ChangeOwner
 
 
 @final

@@ -5,7 +5,7 @@ import pytest
 from tests.server.locks.manager.harness import FIRST_TOKEN, MS, OWNER, Harness, clients
 from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
-from ticketing.server.locks.commands import ChangeOwner
+from ticketing.server.locks.change import ChangeOwner
 
 
 def test_a_free_key_is_granted_when_its_entry_is_applied_and_not_before() -> None:

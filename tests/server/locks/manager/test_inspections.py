@@ -9,7 +9,8 @@ from ticketing.protocol import frames
 from ticketing.protocol.fields import HOLDERS_LISTED_MAX, SHARED, WATCH_S
 from ticketing.protocol.inspection import HolderInfo, KeyInfo, parse_state
 from ticketing.protocol.rights import Rights
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager import inspections
 
 every_kind = pytest.mark.parametrize(("keys", "limit"), [(b"k", 0), (b"j k", 0), (b"k", 2), (b"k", SHARED)])

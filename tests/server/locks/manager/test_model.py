@@ -12,7 +12,8 @@ from tests.server.locks.manager.model import Acquire, Model, Received
 from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
 from ticketing.protocol.decoder import ReplyDecoder
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Cancel, Extend, LockCommand
 from ticketing.server.locks.manager.records import GRANTING
 from ticketing.server.wire import ClientRequest
 

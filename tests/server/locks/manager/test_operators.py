@@ -3,7 +3,8 @@
 import pytest
 
 from tests.server.locks.manager.harness import OWNER, Harness, S, clients
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager.manager import LOST, ManagerLimits
 from ticketing.server.locks.table.table import NO_EFFECT
 

@@ -5,7 +5,8 @@ from typing import Any, NamedTuple
 from hypothesis import strategies as st
 
 from ticketing.common.units import SECOND
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Cancel, Extend, LockCommand, Revoke
 from ticketing.server.locks.table.record import LockRecord
 from ticketing.server.locks.table.table import LockTable
 

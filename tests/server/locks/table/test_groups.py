@@ -5,7 +5,8 @@ import pytest
 
 from tests.server.locks.table.snapshots import load, read_all
 from tests.support.released_commands import encode_as_released
-from ticketing.server.locks.commands import ChangeOwner, Grant, GrantAnyLimit
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Grant, GrantAnyLimit
 from ticketing.server.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.server.locks.table.snapshot_header import SnapshotHeader
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable

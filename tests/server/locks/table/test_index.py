@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from tests.server.locks.table.model import FIRST_TOKEN, filled
-from ticketing.server.locks.commands import ChangeOwner, Grant
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Grant
 from ticketing.server.locks.table.index import PARTS, SPLIT_ABOVE, HeldKeys
 
 COUNT = 20_000

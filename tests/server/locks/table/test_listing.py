@@ -4,7 +4,8 @@ from hypothesis import strategies as st
 
 from tests.server.locks.table.model import AIMED_MOVES, FIRST_TOKEN, Move, TableModel, filled
 from ticketing.common.units import SECOND
-from ticketing.server.locks.commands import ChangeOwner, Extend
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Extend
 from ticketing.server.locks.table.listing import KeyPage
 from ticketing.server.locks.table.table import LockTable
 

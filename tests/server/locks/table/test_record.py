@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import ticketing
-from ticketing.server.locks.commands import UNKNOWN_WAIT
+from ticketing.server.locks.change import UNKNOWN_WAIT
 from ticketing.server.locks.table.record import Ended, GroupRecord, LockRecord
 
 FIELDS = (b"seat", 7, 0, 1 << 63, "shop", 30, 1_000, -5)

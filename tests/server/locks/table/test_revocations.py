@@ -1,6 +1,7 @@
 """The revocations that the table records for the audit log."""
 
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.table.table import LockTable
 
 FIRST = 1 << 50

@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from ticketing.server.locks.commands import ChangeOwner, GrantAnyLimit
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import GrantAnyLimit
 from ticketing.server.locks.table.semaphore import UNINDEXED_MAX
 from ticketing.server.locks.table.table import LockTable
 

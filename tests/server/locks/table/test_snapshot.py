@@ -18,7 +18,8 @@ from tests.server.locks.table.model import (
 )
 from tests.server.locks.table.snapshots import RECEIPT_NS, load, read_all
 from ticketing.common.units import SECOND
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Cancel, Extend
 from ticketing.server.locks.table.checksum import TableChecksum
 from ticketing.server.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.server.locks.table.snapshot_header import SnapshotHeader

@@ -17,8 +17,9 @@ from tests.server.locks.table.model import (
     plain,
 )
 from ticketing.common.units import SECOND
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import decode_commands, encode_commands
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, LockCommand, Revoke
+from ticketing.server.locks.commands import Cancel, Extend, LockCommand, Revoke
 from ticketing.server.locks.table.record import DETACHED
 from ticketing.server.locks.table.table import ADMIN_IDS_MAX, NAMES_SHARED_MAX, NO_EFFECT, LockTable
 

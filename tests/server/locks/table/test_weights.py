@@ -6,8 +6,9 @@ import msgspec
 import pytest
 
 from tests.server.locks.table.snapshots import load, read_all
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import decode_commands, encode_commands, size_of
-from ticketing.server.locks.commands import ChangeOwner, GrantAnyLimit, GrantWeighted
+from ticketing.server.locks.commands import GrantAnyLimit, GrantWeighted
 from ticketing.server.locks.table.restore import BadSnapshot, SnapshotLoader
 from ticketing.server.locks.table.snapshot_header import SNAPSHOT_FORMAT, WEIGHTED_FORMAT, SnapshotHeader
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable

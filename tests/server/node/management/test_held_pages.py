@@ -6,7 +6,8 @@ import pytest
 
 from tests.server.node.fake_shell import formed
 from tests.server.node.management.scans import finish
-from ticketing.server.locks.commands import ChangeOwner, Grant
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Grant
 from ticketing.server.node.management import history, scans
 from ticketing.server.node.management.history import Search
 

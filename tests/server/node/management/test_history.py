@@ -15,7 +15,7 @@ from ticketing.operate.api_client.history import merged_history
 from ticketing.protocol import frames
 from ticketing.server.history.database import HistoryDatabase
 from ticketing.server.history.scan import Scan
-from ticketing.server.locks.commands import ChangeOwner
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.manager.give_ups import EndedCalls
 from ticketing.server.locks.table.record import Ended, GroupRecord, LockRecord
 from ticketing.server.node.management import activity, recorder

@@ -8,7 +8,8 @@ from tests.server.node.fake_shell import formed
 from tests.server.node.management.scans import finish
 from tests.support.calls import recorded_calls
 from ticketing.common.units import SECOND
-from ticketing.server.locks.commands import ChangeOwner, Grant
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Grant
 from ticketing.server.node.management import later_pages
 from ticketing.server.node.management.lock_search import Selection
 

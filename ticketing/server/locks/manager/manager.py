@@ -8,7 +8,8 @@ from typing import Final
 from ticketing.common.units import NEVER_NS
 from ticketing.protocol import frames
 from ticketing.protocol.fields import LEASE_MAX, LEASE_MIN, PERMITS_MAX, WAIT_MAX, is_valid_group
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Grant, LockCommand, RaiseTokens, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Cancel, Grant, LockCommand, RaiseTokens, Revoke
 from ticketing.server.locks.controls import Controls, Pause
 from ticketing.server.locks.manager import views
 from ticketing.server.locks.manager.admission.capacity import ManagerLimits

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from ticketing.common.native import mypyc_attr
 from ticketing.common.units import SECOND
 from ticketing.protocol.fields import SHARED, slots_in
-from ticketing.server.locks.commands import UNKNOWN_WAIT
+from ticketing.server.locks.change import UNKNOWN_WAIT
 from ticketing.server.locks.token_names import NOTE_SEPARATOR, SEPARATOR
 
 if TYPE_CHECKING:

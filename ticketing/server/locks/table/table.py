@@ -12,10 +12,9 @@ from typing import Final, NamedTuple
 
 from ticketing.common.units import NEVER_NS, SECOND
 from ticketing.protocol.fields import LEASE_MAX, TOKEN_LIMIT, is_valid_group
+from ticketing.server.locks.change import ANY_RENEWAL, ChangeOwner
 from ticketing.server.locks.commands import (
-    ANY_RENEWAL,
     Cancel,
-    ChangeOwner,
     Extend,
     Grant,
     GrantAnyLimit,

@@ -14,7 +14,8 @@ from ticketing.protocol.reports import models
 from ticketing.protocol.reports.audit import Code
 from ticketing.protocol.reports.models import AuditAction
 from ticketing.protocol.reports.redundancy import halting_refusal
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager.leader_changes.step_down import LOST
 from ticketing.server.locks.table.table import NO_EFFECT, LockTable
 from ticketing.server.node.bootstrap.disk_faults import DiskFaults

@@ -16,7 +16,7 @@ from ticketing.common.units import MS, SECOND
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.reports.models import HISTORY_KINDS
 from ticketing.protocol.reports.slots import ranges_of
-from ticketing.server.locks.commands import UNKNOWN_WAIT
+from ticketing.server.locks.change import UNKNOWN_WAIT
 from ticketing.server.locks.manager.give_ups import EndedCalls
 from ticketing.server.locks.table.record import Ended, LockRecord
 from ticketing.server.locks.table.table import LockTable

@@ -9,8 +9,9 @@ from tests.server.locks.manager.harness import BUDGET, FIRST_TOKEN, OWNER, Clien
 from ticketing.common.native import is_compiled
 from ticketing.protocol import frames
 from ticketing.protocol.fields import SHARED
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import ENTRY_OVERHEAD_MAX, encode_commands
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend, Revoke
+from ticketing.server.locks.commands import Cancel, Extend, Revoke
 from ticketing.server.locks.manager import manager
 from ticketing.server.locks.manager.granting import cancellations, expiry, next_waiter
 from ticketing.server.locks.manager.manager import ManagerLimits

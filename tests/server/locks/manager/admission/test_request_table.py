@@ -6,7 +6,8 @@ import pytest
 
 from tests.server.locks.manager.admission.request_table import CELLS, Cell
 from tests.server.locks.manager.harness import OWNER, Client, Harness
-from ticketing.server.locks.commands import Cancel, ChangeOwner, Extend
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Cancel, Extend
 from ticketing.server.locks.manager.manager import ManagerLimits
 from ticketing.server.locks.table.table import LockTable
 

@@ -7,7 +7,8 @@ import pytest
 from tests.server.locks.manager.harness import FIRST_TOKEN, MS, OWNER, Harness, clients
 from tests.server.locks.manager.steps import replies
 from ticketing.protocol import frames
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager.manager import ManagerLimits
 
 

@@ -9,8 +9,9 @@ from tests.server.locks.table.snapshots import load, read_all
 from ticketing.protocol import frames
 from ticketing.protocol.fields import PERMITS_MAX, SHARED
 from ticketing.protocol.rights import FULL_RIGHTS, Rights
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.codec import decode_commands, encode_commands, size_of
-from ticketing.server.locks.commands import ChangeOwner, Grant, Revoke
+from ticketing.server.locks.commands import Grant, Revoke
 from ticketing.server.locks.controls import Controls, Decision, Pause, Pool
 from ticketing.server.locks.manager.queues.key_lists import queue_from
 from ticketing.server.locks.manager.views import version_of

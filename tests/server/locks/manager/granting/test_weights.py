@@ -7,7 +7,8 @@ from tests.server.locks.manager.steps import release, replies, take
 from ticketing.protocol import frames
 from ticketing.protocol.fields import HOLDS_MAX, PERMITS_MAX, SHARED, slots_in
 from ticketing.protocol.rights import Rights
-from ticketing.server.locks.commands import ChangeOwner, Grant, GrantWeighted, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Grant, GrantWeighted, Revoke
 from ticketing.server.locks.manager.granting.nested_requests import ROUNDS_MAX
 from ticketing.server.locks.manager.manager import ManagerLimits
 from ticketing.server.locks.manager.session import ANSWERING

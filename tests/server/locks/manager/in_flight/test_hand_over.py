@@ -8,7 +8,8 @@ from tests.server.locks.manager.harness import OWNER, Harness, clients
 from tests.server.locks.manager.steps import replies, take
 from ticketing.protocol.fields import SHARED
 from ticketing.protocol.rights import Rights
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager.manager import ManagerLimits
 
 LOCKS = {"lock": (b"k", 0), "set": (b"k j", 0), "set's last key": (b"j k", 0), "reader": (b"k", SHARED)}

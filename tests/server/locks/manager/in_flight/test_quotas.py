@@ -6,7 +6,8 @@ from tests.server.locks.manager.harness import FIRST_TOKEN, OWNER, Client, Harne
 from tests.server.locks.manager.steps import replies
 from tests.server.locks.table.snapshots import load, read_all
 from ticketing.protocol.rights import Rights
-from ticketing.server.locks.commands import ChangeOwner, Revoke
+from ticketing.server.locks.change import ChangeOwner
+from ticketing.server.locks.commands import Revoke
 from ticketing.server.locks.manager.granting.next_waiter import SKIPS_PER_SLICE
 from ticketing.server.locks.table.cancelled_owners import CancelledOwners
 from ticketing.server.locks.table.table import LockTable

@@ -4,7 +4,7 @@ import pytest
 
 from tests.server.locks.manager.harness import MS, OWNER, Client, Harness, clients
 from ticketing.protocol import frames
-from ticketing.server.locks.commands import ChangeOwner
+from ticketing.server.locks.change import ChangeOwner
 from ticketing.server.locks.table.table import LockTable
 
 

@@ -1,7 +1,7 @@
 """Chooses the next command for a key."""
 
 from ticketing.protocol.fields import SHARED
-from ticketing.server.locks.commands import ANY_RENEWAL
+from ticketing.server.locks.change import ANY_RENEWAL
 from ticketing.server.locks.manager.granting.next_waiter import UNDECIDED, QueueFronts
 from ticketing.server.locks.manager.granting.rule import GRANT, GrantRule
 from ticketing.server.locks.manager.in_flight.backlogs import Backlogs, names_holder

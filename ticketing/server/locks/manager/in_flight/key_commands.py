@@ -5,8 +5,9 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from ticketing.common.units import MS
+from ticketing.server.locks.change import ANY_RENEWAL, ChangeOwner
 from ticketing.server.locks.codec import change_size, size_of
-from ticketing.server.locks.commands import ANY_RENEWAL, ChangeOwner, Extend, Grant, LockCommand
+from ticketing.server.locks.commands import Extend, Grant, LockCommand
 from ticketing.server.locks.counts import add_count
 from ticketing.server.locks.manager.in_flight.backlogs import Backlogs, names_holder
 from ticketing.server.locks.manager.in_flight.ending_grants import EndingGrants
